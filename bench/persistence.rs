@@ -16,7 +16,7 @@ use clap::{Arg, ArgAction, Command, value_parser};
 use common::conn::encode_into;
 use common::{Kind, Node, Rng, wait_up_to};
 use load::{Until, Writers, Writes};
-use stats::{Table, median, percentile, shown};
+use stats::{Table, median, percentile, format_number};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ const KEYS: u64 = 30_000;
 /// Value size in the large data set. With keys and overhead, about 2000 entries take a megabyte.
 const LARGE_VALUE_BYTES: usize = 480;
 const RUN: Duration = Duration::from_secs(2);
-const BOUND: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Measures all cases in turns, and prints a row of medians for each.
 fn compare<C: std::fmt::Debug>(
@@ -46,7 +46,7 @@ fn compare<C: std::fmt::Debug>(
     }
     let mut table = Table::new(head);
     for (case, samples) in cases.iter().zip(&samples) {
-        let column = |i: usize| shown(median(&samples.iter().map(|row| row[i]).collect::<Vec<_>>()), 2);
+        let column = |i: usize| format_number(median(&samples.iter().map(|row| row[i]).collect::<Vec<_>>()), 2);
         table.row(std::iter::once(format!("{case:?}")).chain((0..head.len() - 1).map(column)).collect());
     }
     table.print(1);
@@ -57,7 +57,7 @@ fn compare<C: std::fmt::Debug>(
 fn under_load<T>(node: &Node, writers: Writers, work: impl FnOnce() -> T) -> Result<(T, Writes), Error> {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        let writing = scope.spawn(|| writers.run(&Until::Told(&stop)).map_err(|error| error.to_string()));
+        let writing = scope.spawn(|| writers.run(&Until::Flag(&stop)).map_err(|error| error.to_string()));
         wait_for(node, "connected_clients", |clients| clients > CLIENTS as i64);
         let result = work();
         stop.store(true, Ordering::Relaxed);
@@ -66,7 +66,7 @@ fn under_load<T>(node: &Node, writers: Writers, work: impl FnOnce() -> T) -> Res
 }
 
 fn wait_for(node: &Node, field: &str, is_reached: impl Fn(i64) -> bool) {
-    wait_up_to(BOUND, field, || {
+    wait_up_to(TIMEOUT, field, || {
         thread::sleep(Duration::from_millis(20));
         node.try_info().is_ok_and(|info| is_reached(info.number(field)))
     });
@@ -116,7 +116,7 @@ fn saved(keys: u64) -> Result<Node, Error> {
         conn.send_raw(&bytes)?;
         (0..BATCH).try_for_each(|_| conn.read().map(drop))?;
     }
-    conn.set_timeout(BOUND);
+    conn.set_timeout(TIMEOUT);
     conn.ok("SAVE");
     node.kill();
     Ok(node)

@@ -7,7 +7,7 @@ use std::process::{ExitCode, abort};
 static ALLOCATOR: basalt::base::memory::Counting = basalt::base::memory::Counting;
 
 fn main() -> ExitCode {
-    basalt::base::huge_pages::hold_back();
+    basalt::base::huge_pages::disable_at_startup();
     // Abort on panic, whatever the build's panic strategy. If one shard died, the others would wait for its replies
     // forever.
     let report = panic::take_hook();

@@ -21,21 +21,21 @@ use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
 use crate::replication::cluster::{ClusterSide, MAX_BUS_LINKS};
-use crate::replication::files::{self as data, Found};
+use crate::replication::files::{self as data, StartupFiles};
 use crate::replication::{self, Replication};
 use crate::runtime::{self, Cpus, DriverKind, Executors, Members, REPLICATION, Seat, executor_bytes, files};
 use crate::sentinel;
 use crate::sentinel::driver::Watcher;
-use crate::shard::growth::{self, Newcomers, Request};
+use crate::shard::growth::{self, PendingShards, Request};
 use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
 use crate::slots::SlotMap;
 use crate::types::quote::Quoted;
 
 /// The minimum number of CPUs at which the control executor gets a dedicated CPU.
-const CPUS_FOR_REPLICATION: usize = 4;
+const MIN_CPUS_FOR_CONTROL_CPU: usize = 4;
 /// Shards added at run time may together use at most 1/n of the memory. Their memory is never freed, and keys may be
 /// evicted to make room for it.
-const MEMORY_FOR_GROWTH: u64 = 4;
+const GROWTH_MEMORY_DIVISOR: u64 = 4;
 
 /// Runs the process: parses the command line, loads the configuration and serves. As in redis-server, the exit code is
 /// 0 after a clean shutdown and 1 otherwise.
@@ -44,7 +44,7 @@ pub fn main() -> ExitCode {
         return code;
     }
     if cli::is_sentinel(std::env::args_os()) {
-        daemon::begin_with_small_pages();
+        daemon::reexec_without_huge_pages();
     }
     let config = match cli::from_args(std::env::args_os()) {
         Ok(Startup::Serve(config)) => *config,
@@ -123,7 +123,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let cluster = ClusterSide::open(&mut config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
     let id = random_hex();
-    let found = if watcher.is_none() { data::find(&config, &id)? } else { Found::default() };
+    let found = if watcher.is_none() { data::find(&config, &id)? } else { StartupFiles::default() };
     // A node with data to load reports readiness only after loading.
     let restores = found.has_data();
     let listens = if restores { "Listening on" } else { "Ready to accept connections" };
@@ -133,7 +133,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let config = Arc::new(config);
     let (starter, requests) = mpsc::channel();
     let mut shared = Shared::new(shards, id, starter);
-    shared.choose_first_shards(&config, restores);
+    shared.choose_initial_shards(&config, restores);
     shared.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);
@@ -148,7 +148,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
             let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
             if id == REPLICATION {
                 let (signals, watcher, found, cluster) =
-                    take(&control_state, Option::take).expect("there is only one control executor");
+                    with_locked(&control_state, Option::take).expect("there is only one control executor");
                 if let Some((machine, store)) = watcher {
                     let make = |io: &mut ShardIo| Watcher::new(io, machine, store, config, signals);
                     return seat.serve(make, sentinel::driver::start);
@@ -156,14 +156,14 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
                 let make = |io: &mut ShardIo| Replication::new(io, signals, shared, config, commands, found, cluster);
                 return seat.serve(make, replication::start);
             }
-            let listeners = take(&listeners, |listeners| std::mem::take(&mut listeners[id]));
+            let listeners = with_locked(&listeners, |listeners| std::mem::take(&mut listeners[id]));
             let make = |io: &mut ShardIo| {
                 listeners.into_iter().for_each(|(token, fd)| io.listen(token, fd));
                 if let Some(in_process) = shared.in_process.as_ref().filter(|_| id == 0) {
                     in_process.listen(io);
                 }
-                let mut shard = Shard::new(id, shared.first_slots.copy(), shared.clone(), config, commands, seed);
-                shard.take_first_role(restores);
+                let mut shard = Shard::new(id, shared.initial_slots.copy(), shared.clone(), config, commands, seed);
+                shard.set_initial_role(restores);
                 shard.change_users(io, &users, None);
                 if let Some(topology) = &topology {
                     shard.take_topology(io, topology.clone());
@@ -234,13 +234,13 @@ impl Node {
         self.executors.join()
     }
 
-    fn start_shards(&self, config: Arc<Config>, members: Members<Message>) -> Result<Option<Newcomers>, String> {
+    fn start_shards(&self, config: Arc<Config>, members: Members<Message>) -> Result<Option<PendingShards>, String> {
         let placement = placement(&config, &self.cpus);
         let new = members.shards()..placement.shards.len();
         if new.is_empty() {
             return Ok(None);
         }
-        check_room(&config, self.shared.first_slots.cores(), &new)?;
+        check_resources(&config, self.shared.initial_slots.shard_count(), &new)?;
         let replication_cpus = config.pin.then(|| placement.replication.map_or(self.cpus.clone(), |cpu| vec![cpu]));
         let (admissions, waits): (Vec<_>, Vec<_>) =
             new.clone().map(|_| mpsc::channel()).map(|(admission, wait)| (admission, Mutex::new(wait))).unzip();
@@ -248,34 +248,34 @@ impl Node {
         let serve = move |seat: Seat<'_, Message>| {
             let (id, slots) = (seat.id(), SlotMap::even_over(1, new.end));
             let make = |_: &mut ShardIo| Shard::new(id, slots, shared.clone(), config.clone(), commands.clone(), seed);
-            seat.serve_if(make, |core| take(&waits[id - new.start], |wait| growth::join(core, wait)))
+            seat.serve_if(make, |core| with_locked(&waits[id - new.start], |wait| growth::join(core, wait)))
         };
         let (executors, mut shard_links) =
             self.executors.start_more(members, &placement, serve).map_err(|error| error.to_string())?;
         let replication_links = shard_links.remove(0);
-        Ok(Some(Newcomers { executors, replication_links, shard_links, admissions, replication_cpus }))
+        Ok(Some(PendingShards { executors, control_links: replication_links, shard_links, admissions, control_cpus: replication_cpus }))
     }
 }
 
 /// Checks that there are enough memory, file descriptors and ports for the `new` shards. `first` is the number of
 /// shards at start-up.
-fn check_room(config: &Config, first: usize, new: &Range<usize>) -> Result<(), String> {
+fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<(), String> {
     let bytes = (executor_bytes(new.end) - executor_bytes(first)) as u64;
     let (limit, name) = match config.maxmemory {
         0 => (sys::total_system_bytes(), "this machine's memory"),
         limit => (limit, "'maxmemory'"),
     };
-    if limit > 0 && bytes > limit / MEMORY_FOR_GROWTH {
+    if limit > 0 && bytes > limit / GROWTH_MEMORY_DIVISOR {
         let (shards, mib) = (new.end, bytes.div_ceil(1 << 20));
         return Err(format!(
-            "{shards} shards would take {mib} MiB more than the {first} at the start, which is over 1/{MEMORY_FOR_GROWTH} of {name}"
+            "{shards} shards would take {mib} MiB more than the {first} at the start, which is over 1/{GROWTH_MEMORY_DIVISOR} of {name}"
         ));
     }
     files::check_limit(config.maxclients, new.end).map_err(|_| {
         let wanted = u64::from(config.maxclients) + files::reserved(new.end);
         format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
     })?;
-    listeners::check_core_ports(config, new.clone())
+    listeners::check_shard_ports(config, new.clone())
 }
 
 /// Opens `metrics-port`, if it is configured. Requests wait until shard 0 listens on the returned endpoint.
@@ -291,7 +291,7 @@ fn start_http(config: &Arc<Config>) -> Result<Option<Arc<InProcess>>, String> {
     Ok(Some(in_process))
 }
 
-fn take<T, R>(shared: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
+fn with_locked<T, R>(shared: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
     f(&mut shared.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
 }
 
@@ -305,7 +305,7 @@ fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String
 }
 
 fn renamed_commands(config: &Config) -> Result<Commands, String> {
-    let mut commands = if config.sentinel.is_some() { Commands::of_sentinel() } else { Commands::of_node() };
+    let mut commands = if config.sentinel.is_some() { Commands::for_sentinel() } else { Commands::for_node() };
     for (old, new) in &config.rename_command {
         commands
             .rename(old, new)
@@ -325,7 +325,7 @@ fn default_shards(config: &Config) -> usize {
 }
 
 fn placement(config: &Config, cpus: &[usize]) -> Cpus {
-    let own_cpu = cpus.len() >= CPUS_FOR_REPLICATION;
+    let own_cpu = cpus.len() >= MIN_CPUS_FOR_CONTROL_CPU;
     let shards = match config.shards as usize {
         // A Sentinel has no keys to divide among shards.
         _ if config.sentinel.is_some() => 1,

@@ -17,7 +17,7 @@ const PING_EVERY: Duration = Duration::from_millis(1);
 /// Number of points in the plot. Each is the worst ping in its part of the run.
 const BINS: usize = 300;
 /// Upper bound on any peer's memory use per key.
-const BYTES_A_KEY: u64 = 250;
+const BYTES_PER_KEY: u64 = 250;
 
 /// A ping's send time, relative to the start of the run, and its latency.
 pub type Ping = (Duration, Duration);
@@ -75,7 +75,7 @@ fn available_memory() -> u64 {
 
 pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let keys = options.keys.unwrap_or(if options.quick { KEYS / 20 } else { KEYS });
-    let needed = keys * BYTES_A_KEY;
+    let needed = keys * BYTES_PER_KEY;
     if available_memory() < needed {
         return Err(format!("{keys} keys may need {} MiB, which are not available; see --keys", needed >> 20).into());
     }

@@ -17,7 +17,7 @@ const MEMBERS: u64 = 10_000_000;
 /// How long pings continue after the operation, because memory is still being freed.
 const AFTERWARDS: Duration = Duration::from_millis(500);
 /// Timeout for an operation such as the replica's sync.
-const BOUND: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 const CASES: [&str; 5] = ["DEL", "UNLINK", "expiry", "FLUSHALL", "replica"];
 
@@ -30,7 +30,7 @@ fn ask(conn: &mut Conn, line: &str) -> Result<String, Error> {
 fn wait_for(conn: &mut Conn, line: &str, wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
     let start = Instant::now();
     while !wanted(&ask(conn, line)?) {
-        if start.elapsed() > BOUND {
+        if start.elapsed() > TIMEOUT {
             return Err(format!("timed out waiting for the expected reply to {line}").into());
         }
         std::thread::sleep(Duration::from_millis(20));

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 pub const KEYS: u64 = 100_000;
 pub const VALUE_BYTES: usize = 64;
 /// Keys per MGET or MSET in the multi-key mix.
-pub const KEYS_A_COMMAND: usize = 10;
+pub const KEYS_PER_COMMAND: usize = 10;
 
 pub enum Generator {
     Memtier(PathBuf),
@@ -122,8 +122,8 @@ fn memtier(path: &PathBuf, job: &Job) -> Command {
             command.args(["--ratio", "1:10"]);
         }
         Mix::Multi => {
-            let set = format!("MSET{}", " __key__ __data__".repeat(KEYS_A_COMMAND));
-            let get = format!("MGET{}", " __key__".repeat(KEYS_A_COMMAND));
+            let set = format!("MSET{}", " __key__ __data__".repeat(KEYS_PER_COMMAND));
+            let get = format!("MGET{}", " __key__".repeat(KEYS_PER_COMMAND));
             command.args(["--command", &set, "--command-ratio", "1", "--command-key-pattern", "R"]);
             command.args(["--command", &get, "--command-ratio", "10", "--command-key-pattern", "R"]);
         }
@@ -171,7 +171,7 @@ fn redis_benchmark(path: &PathBuf, job: &Job) -> Command {
     command.args(["-n", &planned(job).to_string(), "--csv"]);
     match job.mix {
         Mix::SetGet => command.args(["-t", "get"]),
-        Mix::Multi => command.arg("MGET").args(["key:__rand_int__"; KEYS_A_COMMAND]),
+        Mix::Multi => command.arg("MGET").args(["key:__rand_int__"; KEYS_PER_COMMAND]),
         Mix::Round(_) => unreachable!("handled by the built-in generator"),
     };
     command

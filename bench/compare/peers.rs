@@ -39,7 +39,7 @@ pub struct Setup {
     pub core_endpoints: bool,
 }
 
-const STARTUP_BOUND: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The program named by the environment variable, else the first of that name on PATH.
 pub fn program(variable: &str, name: &str) -> Option<PathBuf> {
@@ -195,7 +195,7 @@ impl Peer {
                 return Ok(running);
             }
             let ended = running.child.try_wait()?;
-            if ended.is_some() || start.elapsed() > STARTUP_BOUND {
+            if ended.is_some() || start.elapsed() > STARTUP_TIMEOUT {
                 let log = fs::read_to_string(running.dir.join("server.log")).unwrap_or_default();
                 return Err(format!("{} does not answer; its log:\n{log}", self.name).into());
             }

@@ -6,7 +6,7 @@
 
 use crate::conn::{Conn, Reply, encode};
 use crate::peers::{Cpus, Kind, Peer, Setup};
-use crate::stats::{Table, median, shown};
+use crate::stats::{Table, median, format_number};
 use crate::{Error, Options, proc};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 const CHANNEL: &str = "channel";
 const PAYLOAD_BYTES: usize = 64;
 /// Maximum messages in flight before the publishers wait.
-const AHEAD: u64 = 100_000;
+const MAX_IN_FLIGHT: u64 = 100_000;
 /// A run that makes no progress for this long has lost a message.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const READ_BYTES: usize = 256 * 1024;
 
 struct Scenario {
@@ -40,7 +40,7 @@ const SETUP: Setup = Setup { shards: 2, cpus: Cpus::Any, core_endpoints: false }
 
 #[derive(Clone, Copy)]
 struct Sample {
-    publishes_a_second: f64,
+    publishes_per_second: f64,
     cpu_us: f64,
     user_share: f64,
 }
@@ -86,7 +86,7 @@ fn publish(port: u16, scenario: &Scenario, publishers: usize, count: u64, receiv
     let connect = |_| -> Result<TcpStream, Error> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(stream)
     };
     let mut streams = (0..publishers).map(connect).collect::<Result<Vec<_>, _>>()?;
@@ -104,8 +104,8 @@ fn publish(port: u16, scenario: &Scenario, publishers: usize, count: u64, receiv
         }
         sent += (publishers * scenario.pipeline) as u64;
         let start = Instant::now();
-        while sent * scenario.subscribers as u64 > received.load(Ordering::Relaxed) + AHEAD {
-            if start.elapsed() > PATIENCE {
+        while sent * scenario.subscribers as u64 > received.load(Ordering::Relaxed) + MAX_IN_FLIGHT {
+            if start.elapsed() > TIMEOUT {
                 return Err("the subscribers get nothing more".into());
             }
             std::thread::sleep(Duration::from_micros(50));
@@ -124,7 +124,7 @@ fn receive(streams: &mut [TcpStream], wanted: u64, received: &AtomicU64) -> Resu
     while bytes < wanted {
         // SAFETY: the entries live through the call, and their number is given.
         let ready =
-            unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, PATIENCE.as_millis() as i32) };
+            unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, TIMEOUT.as_millis() as i32) };
         if ready <= 0 {
             return Err(format!("subscribers got {bytes} bytes of {wanted}, and no more").into());
         }
@@ -174,7 +174,7 @@ fn measure(scenario: &Scenario, peer: &Peer, options: &Options) -> Result<Sample
     let cpu = proc::cpu(running.pid()).since(before);
     let ticks = (cpu.user + cpu.sys).as_secs_f64();
     Ok(Sample {
-        publishes_a_second: publishes as f64 / seconds,
+        publishes_per_second: publishes as f64 / seconds,
         cpu_us: cpu.total.as_secs_f64() * 1e6 / publishes as f64,
         user_share: if ticks > 0.0 { cpu.user.as_secs_f64() / ticks } else { f64::NAN },
     })
@@ -198,7 +198,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
                 "round {round}: {:<11} {:<10} {:>9.0} messages/s, {:.2} µs of CPU per publish",
                 row.scenario.name,
                 row.peer.name,
-                sample.publishes_a_second * row.scenario.subscribers as f64,
+                sample.publishes_per_second * row.scenario.subscribers as f64,
                 sample.cpu_us
             );
             row.samples.push(sample);
@@ -227,17 +227,17 @@ fn print(rows: &[Row]) {
         let user = row.median(|s| s.user_share) * cpu;
         let redis = rows.iter().find(|r| r.scenario.name == row.scenario.name && r.peer.name == "redis");
         let ratio = redis.map_or(f64::NAN, |redis| cpu / redis.median(|s| s.cpu_us));
-        let publishes = row.median(|s| s.publishes_a_second);
+        let publishes = row.median(|s| s.publishes_per_second);
         table.row(vec![
             row.scenario.name.to_owned(),
             row.peer.name.to_owned(),
-            shown(publishes, 0),
-            shown(publishes * subscribers, 0),
-            shown(cpu, 2),
-            shown(user, 2),
-            shown(cpu - user, 2),
-            shown(ratio, 2),
-            shown(cpu / subscribers, 3),
+            format_number(publishes, 0),
+            format_number(publishes * subscribers, 0),
+            format_number(cpu, 2),
+            format_number(user, 2),
+            format_number(cpu - user, 2),
+            format_number(ratio, 2),
+            format_number(cpu / subscribers, 3),
         ]);
     }
     table.print(2);

@@ -7,14 +7,14 @@
 
 use crate::Error;
 use crate::conn::{Conn, Reply, encode_into, wait_readable};
-use crate::load::{Amount, Job, KEYS, KEYS_A_COMMAND, Load, VALUE_BYTES};
+use crate::load::{Amount, Job, KEYS, KEYS_PER_COMMAND, Load, VALUE_BYTES};
 use crate::peers::{Cpus, pin_this_thread};
 use crate::stats::percentile;
 use std::time::{Duration, Instant};
 
 /// Number of pre-generated requests. Each connection cycles through them from its own offset.
 const REQUESTS: usize = 8192;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -48,15 +48,15 @@ impl Round {
     /// Returns the key for `number`. If tagged, each run of ten keys shares a hash tag.
     pub fn key(&self, number: u64) -> String {
         if self.tagged {
-            format!("{{{}}}:{number:06}", number / KEYS_A_COMMAND as u64)
+            format!("{{{}}}:{number:06}", number / KEYS_PER_COMMAND as u64)
         } else {
             format!("key:{number:08}")
         }
     }
 
     fn request(&self, random: &mut Random, value: &str) -> Vec<u8> {
-        let group = random.below(KEYS / KEYS_A_COMMAND as u64) * KEYS_A_COMMAND as u64;
-        let keys: Vec<String> = (0..KEYS_A_COMMAND as u64)
+        let group = random.below(KEYS / KEYS_PER_COMMAND as u64) * KEYS_PER_COMMAND as u64;
+        let keys: Vec<String> = (0..KEYS_PER_COMMAND as u64)
             .map(|i| self.key(if self.tagged { group + i } else { random.below(KEYS) }))
             .collect();
         let mut bytes = Vec::new();
@@ -84,12 +84,12 @@ impl Round {
     fn replies(&self) -> usize {
         match self.kind {
             Kind::MSet | Kind::MGet => 1,
-            Kind::Block => KEYS_A_COMMAND + 2,
+            Kind::Block => KEYS_PER_COMMAND + 2,
         }
     }
 
     /// Sends one request and validates its replies. Returns their total length.
-    fn try_out(&self, conn: &mut Conn, request: &[u8]) -> Result<usize, Error> {
+    fn probe(&self, conn: &mut Conn, request: &[u8]) -> Result<usize, Error> {
         conn.send_raw(request)?;
         let mut length = 0;
         let mut last = Reply::Null;
@@ -101,8 +101,8 @@ impl Round {
         let values = |items: &[Reply]| items.iter().filter(|item| matches!(item, Reply::Bulk(_))).count();
         let good = match (self.kind, &last) {
             (Kind::MSet, reply) => *reply == Reply::Simple(b"OK".to_vec()),
-            (Kind::MGet, Reply::Array(items)) => values(items) == KEYS_A_COMMAND,
-            (Kind::Block, Reply::Array(items)) => values(items) == KEYS_A_COMMAND / 2,
+            (Kind::MGet, Reply::Array(items)) => values(items) == KEYS_PER_COMMAND,
+            (Kind::Block, Reply::Array(items)) => values(items) == KEYS_PER_COMMAND / 2,
             _ => false,
         };
         if good { Ok(length) } else { Err(format!("{self:?} was answered with {last:?}").into()) }
@@ -135,7 +135,7 @@ fn drive(round: Round, job: &Job) -> Result<Load, Error> {
     let value = "y".repeat(VALUE_BYTES);
     let requests: Vec<Vec<u8>> = (0..REQUESTS).map(|_| round.request(&mut random, &value)).collect();
     let mut conn = Conn::try_open(&format!("127.0.0.1:{}", job.port))?;
-    let length = round.try_out(&mut conn, &requests[0])?;
+    let length = round.probe(&mut conn, &requests[0])?;
     let start = Instant::now();
     let mut clients = Vec::new();
     for i in 0..job.clients as usize {
@@ -162,9 +162,9 @@ fn drive(round: Round, job: &Job) -> Result<Load, Error> {
         if clients.iter().all(|client| client.missing == 0) {
             break;
         }
-        let ready = wait_readable(&fds, PATIENCE)?;
+        let ready = wait_readable(&fds, TIMEOUT)?;
         if !ready.contains(&true) {
-            return Err(format!("no reply for {PATIENCE:?}").into());
+            return Err(format!("no reply for {TIMEOUT:?}").into());
         }
         for (client, _) in clients.iter_mut().zip(ready).filter(|(_, ready)| *ready) {
             let got = client.conn.skip()?;

@@ -3,7 +3,7 @@
 use crate::load::{Amount, Generator, Job, KEYS, Load, Mix, VALUE_BYTES};
 use crate::peers::{Cpus, Kind, Peer, Running, Setup, fill};
 use crate::rounds::{Kind as RoundKind, Round};
-use crate::stats::{Table, median, shown};
+use crate::stats::{Table, median, format_number};
 use crate::svg::{Bar, Group, bars};
 use crate::{Error, Options, proc};
 use std::process::{Child, Command, Stdio};
@@ -39,7 +39,7 @@ const PINNED: Scenario = Scenario {
 const TWO: Scenario = Scenario { shards: 2, server: Cpus::Any, generator: Cpus::Any, ..PINNED };
 
 /// A server started with default options, with nothing pinned.
-const AS_IT_STARTS: Scenario = Scenario { shards: 0, ..TWO };
+const DEFAULTS: Scenario = Scenario { shards: 0, ..TWO };
 
 /// Returns a scenario like `on` that uses the built-in generator.
 const fn round(name: &'static str, what: &'static str, kind: RoundKind, tagged: bool, on: Scenario) -> Scenario {
@@ -47,9 +47,9 @@ const fn round(name: &'static str, what: &'static str, kind: RoundKind, tagged: 
 }
 
 const SCENARIOS: [Scenario; 18] = [
-    Scenario { name: "start-p1", what: "default options, load on the same CPUs, pipeline 1", ..AS_IT_STARTS },
-    Scenario { name: "start-p16", what: "the same, pipeline 16", pipeline: 16, factor: 6, ..AS_IT_STARTS },
-    Scenario { name: "start-p64", what: "the same, pipeline 64", pipeline: 64, factor: 8, ..AS_IT_STARTS },
+    Scenario { name: "start-p1", what: "default options, load on the same CPUs, pipeline 1", ..DEFAULTS },
+    Scenario { name: "start-p16", what: "the same, pipeline 16", pipeline: 16, factor: 6, ..DEFAULTS },
+    Scenario { name: "start-p64", what: "the same, pipeline 64", pipeline: 64, factor: 8, ..DEFAULTS },
     Scenario { name: "one-p1", what: "1 shard on CPU 0, load on CPU 1, pipeline 1", ..PINNED },
     Scenario { name: "one-p16", what: "the same, pipeline 16", pipeline: 16, factor: 6, ..PINNED },
     Scenario { name: "two-p1", what: "2 shards, nothing pinned, pipeline 1", ..TWO },
@@ -239,19 +239,19 @@ fn print(rows: &[Row], options: &Options) {
         let mut cells = vec![
             row.scenario.name.to_owned(),
             row.peer.name.to_owned(),
-            shown(row.median(|s| s.load.per_second), 0),
-            shown(row.median(|s| s.load.p50 * 1000.0), 0),
-            shown(row.median(|s| s.load.p99 * 1000.0), 0),
-            shown(row.median(|s| s.load.p999 * 1000.0), 0),
-            shown(cpu, 2),
-            shown(user, 2),
-            shown(cpu - user, 2),
-            shown(ratio, 2),
-            shown(row.median(|s| s.rss_mib), 1),
+            format_number(row.median(|s| s.load.per_second), 0),
+            format_number(row.median(|s| s.load.p50 * 1000.0), 0),
+            format_number(row.median(|s| s.load.p99 * 1000.0), 0),
+            format_number(row.median(|s| s.load.p999 * 1000.0), 0),
+            format_number(cpu, 2),
+            format_number(user, 2),
+            format_number(cpu - user, 2),
+            format_number(ratio, 2),
+            format_number(row.median(|s| s.rss_mib), 1),
         ];
         if options.syscalls {
-            cells.push(shown(row.calls.map_or(f64::NAN, |c| c.all), 3));
-            cells.push(shown(row.calls.map_or(f64::NAN, |c| c.io_uring_enter), 3));
+            cells.push(format_number(row.calls.map_or(f64::NAN, |c| c.all), 3));
+            cells.push(format_number(row.calls.map_or(f64::NAN, |c| c.io_uring_enter), 3));
         }
         table.row(cells);
     }
@@ -293,7 +293,7 @@ fn count_calls(running: &Running, load: impl Fn() -> Result<Load, Error>) -> Res
     let pid = running.pid().to_string();
     let events = "raw_syscalls:sys_enter,syscalls:sys_enter_io_uring_enter";
     let perf = Command::new("perf").args(["stat", "-x", ",", "-e", events, "-p", &pid]).stderr(Stdio::piped()).spawn();
-    if let Some((output, load)) = under(perf.ok(), &load)? {
+    if let Some((output, load)) = run_traced(perf.ok(), &load)? {
         let count = |event: &str| {
             let line = output.lines().find(|line| line.contains(event))?;
             line.split(',').next()?.parse::<f64>().ok()
@@ -304,7 +304,7 @@ fn count_calls(running: &Running, load: impl Fn() -> Result<Load, Error>) -> Res
         }
     }
     let strace = Command::new("strace").args(["-c", "-f", "-p", &pid]).stderr(Stdio::piped()).spawn();
-    if let Some((output, load)) = under(strace.ok(), &load)? {
+    if let Some((output, load)) = run_traced(strace.ok(), &load)? {
         // Columns: % time, seconds, µs/call, calls, errors (may be empty), name.
         let count = |name: &str| {
             let line = output.lines().find(|line| line.trim_end().ends_with(name))?;
@@ -320,7 +320,7 @@ fn count_calls(running: &Running, load: impl Fn() -> Result<Load, Error>) -> Res
 }
 
 /// Runs the load under a tracer, then stops the tracer and returns its output.
-fn under(tracer: Option<Child>, load: impl Fn() -> Result<Load, Error>) -> Result<Option<(String, Load)>, Error> {
+fn run_traced(tracer: Option<Child>, load: impl Fn() -> Result<Load, Error>) -> Result<Option<(String, Load)>, Error> {
     const ATTACH_TIME: Duration = Duration::from_millis(500);
     let Some(mut tracer) = tracer else { return Ok(None) };
     // A tracer gives no signal when it has attached. Missing a little of a load that runs for seconds does not matter.

@@ -1,7 +1,7 @@
 //! Measures the time from start to the first PONG, and the resource use of an idle node.
 
 use crate::peers::{Cpus, Kind, Peer, Setup};
-use crate::stats::{Table, median, shown};
+use crate::stats::{Table, median, format_number};
 use crate::{Error, Options, proc};
 use std::time::Duration;
 
@@ -48,10 +48,10 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
         table.row(vec![
             peer.name.to_owned(),
             shards.to_string(),
-            shown(column(|s| s.pong_ms), 1),
-            shown(column(|s| s.idle_percent), 3),
-            shown(column(|s| s.wake_ups), 1),
-            shown(column(|s| s.rss_mib), 1),
+            format_number(column(|s| s.pong_ms), 1),
+            format_number(column(|s| s.idle_percent), 3),
+            format_number(column(|s| s.wake_ups), 1),
+            format_number(column(|s| s.rss_mib), 1),
         ]);
     }
     table.print(1);

@@ -19,7 +19,7 @@ pub fn percentile(sorted: &[u64], share: f64) -> u64 {
 }
 
 /// Formats a number for a table, with a dash for a non-finite value.
-pub fn shown(value: f64, decimals: usize) -> String {
+pub fn format_number(value: f64, decimals: usize) -> String {
     if value.is_finite() { format!("{value:.decimals$}") } else { "-".to_owned() }
 }
 

@@ -6,7 +6,7 @@
 use crate::conn::{Conn, encode_into};
 use crate::load::read_redis_benchmark;
 use crate::peers::{Cpus, Kind, Peer, Running, Setup, pin, program, used_memory};
-use crate::stats::{Table, median, shown};
+use crate::stats::{Table, median, format_number};
 use crate::{Error, Options, proc};
 use std::process::{Command, Stdio};
 
@@ -184,7 +184,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
             let rate = median(&samples.iter().map(|(_, rate)| *rate).collect::<Vec<_>>());
             let cpu = cpu(samples);
             let cells =
-                [request.name.to_owned(), peer.name.to_owned(), shown(rate, 0), shown(cpu, 2), shown(cpu / redis, 2)];
+                [request.name.to_owned(), peer.name.to_owned(), format_number(rate, 0), format_number(cpu, 2), format_number(cpu / redis, 2)];
             table.row(cells.to_vec());
         }
     }
@@ -211,7 +211,7 @@ pub fn run_memory(options: &Options, peers: &[Peer]) -> Result<(), Error> {
         }
         let redis = peers.iter().position(|peer| peer.name == "redis").map_or(f64::NAN, |at| figures[at]);
         for (peer, figure) in peers.iter().zip(&figures) {
-            table.row(vec![(*name).to_owned(), peer.name.to_owned(), shown(*figure, 1), shown(figure / redis, 2)]);
+            table.row(vec![(*name).to_owned(), peer.name.to_owned(), format_number(*figure, 1), format_number(figure / redis, 2)]);
         }
     }
     table.print(2);

@@ -4,13 +4,13 @@
 use crate::cluster_support::{Cluster, Router, line_of, repeating};
 use crate::common::conn::encode_into;
 use crate::common::{Kind, Node, slot_of, wait_until, wait_up_to};
-use crate::stats::{Table, median, shown};
+use crate::stats::{Table, median, format_number};
 use crate::{Error, Options, VALUE_BYTES, name};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const MOVED_SLOTS: u16 = 4000;
-const BOUND: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn fail_over(kind: Kind, refused_ms: Option<&str>) -> f64 {
     let mut directives = vec![("cluster-node-timeout", "2000")];
@@ -58,7 +58,7 @@ fn move_slots(cluster: &Cluster, from: usize, to: usize) {
         assert!(cli.status().expect("redis-cli").success());
     }
     let has_moved = |node| line_of(node, &cluster.ids[to]).contains(" 0-");
-    wait_up_to(BOUND, "the slots have moved", || {
+    wait_up_to(TIMEOUT, "the slots have moved", || {
         cluster.nodes.iter().all(has_moved) && source.conn().ok("DBSIZE").int() == 0
     });
 }
@@ -93,7 +93,7 @@ pub fn run(options: &Options) -> Result<(), Error> {
     for (n, (kind, refused_ms)) in kinds.into_iter().enumerate() {
         let times: Vec<f64> = rounds.iter().map(|round| round[n]).collect();
         let slowest = times.iter().copied().fold(0.0, f64::max);
-        table.row(vec![name(kind), refused_ms.unwrap_or("off").into(), shown(median(&times), 2), shown(slowest, 2)]);
+        table.row(vec![name(kind), refused_ms.unwrap_or("off").into(), format_number(median(&times), 2), format_number(slowest, 2)]);
     }
     table.print(1);
 
@@ -104,7 +104,7 @@ pub fn run(options: &Options) -> Result<(), Error> {
     println!("{MOVED_SLOTS} slots with {} keys to another node and back, under a writer", keys.len());
     let mut table = Table::new(&["nodes", "seconds", "slowest write ms"]);
     for (n, kind) in [Kind::Redis, basalt].into_iter().enumerate() {
-        let figure = |at: usize| shown(median(&rounds.iter().map(|round| round[n][at]).collect::<Vec<_>>()), 1);
+        let figure = |at: usize| format_number(median(&rounds.iter().map(|round| round[n][at]).collect::<Vec<_>>()), 1);
         table.row(vec![name(kind), figure(0), figure(1)]);
     }
     table.print(1);

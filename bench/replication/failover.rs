@@ -1,10 +1,10 @@
 //! Measures failover time under three Sentinels, from killing a primary under write load to the next accepted write.
 
 use crate::common::conn::{Conn, Reply};
-use crate::common::sentinels::BOUND;
+use crate::common::sentinels::FAILOVER_TIMEOUT;
 use crate::common::{Kind, Node, Sentinels, wait_until};
 use crate::load::{Until, Writers};
-use crate::stats::{Table, median, shown};
+use crate::stats::{Table, median, format_number};
 use crate::{Error, Options, name};
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ const DOWN_AFTER_MS: u32 = 1000;
 /// Waits until one of the nodes accepts a write.
 fn first_write(nodes: &[Node]) -> Result<(), Error> {
     let start = Instant::now();
-    while start.elapsed() < BOUND {
+    while start.elapsed() < FAILOVER_TIMEOUT {
         for node in nodes {
             let mut conn = node.conn();
             if conn.send(&["SET", "after", "1"]).is_ok() && matches!(conn.read(), Ok(Reply::Simple(_))) {
@@ -75,9 +75,9 @@ pub fn run(options: &Options) -> Result<(), Error> {
             name(*kind),
             name(*sentinel),
             refused,
-            shown(median(times), 2),
-            shown(least, 2),
-            shown(most, 2),
+            format_number(median(times), 2),
+            format_number(least, 2),
+            format_number(most, 2),
         ]);
     }
     table.print(1);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const OK_BYTES: usize = 5;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A key of 20 bytes.
 pub fn key(number: u64) -> String {
@@ -51,7 +51,7 @@ pub struct Writers {
 /// The condition on which the writers stop.
 pub enum Until<'a> {
     Sent(u64),
-    Told(&'a AtomicBool),
+    Flag(&'a AtomicBool),
 }
 
 /// The result of a run, with the completion time and latency (ns) of each pipeline.
@@ -120,7 +120,7 @@ impl Writers {
         loop {
             let going = |sent: u64| match until {
                 Until::Sent(total) => sent < *total,
-                Until::Told(stop) => !stop.load(Ordering::Relaxed),
+                Until::Flag(stop) => !stop.load(Ordering::Relaxed),
             };
             for client in clients.iter_mut().filter(|client| client.missing == 0) {
                 if !going(sent) {
@@ -134,9 +134,9 @@ impl Writers {
             if clients.iter().all(|client| client.missing == 0) {
                 break;
             }
-            let ready = wait_readable(&fds, PATIENCE)?;
+            let ready = wait_readable(&fds, TIMEOUT)?;
             if !ready.contains(&true) {
-                return Err(format!("no reply for {PATIENCE:?}").into());
+                return Err(format!("no reply for {TIMEOUT:?}").into());
             }
             for (client, _) in clients.iter_mut().zip(ready).filter(|(_, ready)| *ready) {
                 let got = client.conn.skip()?;

@@ -3,15 +3,15 @@
 
 use crate::common::{Kind, Node, proc};
 use crate::load::{Until, Writers, fill};
-use crate::places::{Places, hold, pin};
-use crate::stats::{Table, median, shown};
+use crate::places::{CpuAssignment, limit_cpu, pin};
+use crate::stats::{Table, median, format_number};
 use crate::{Error, Options, name};
 use std::time::{Duration, Instant};
 
 const KEYS: u64 = 100_000;
 const CONNECTIONS: usize = 8;
 const PIPELINE: usize = 32;
-const BOUND: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 const DIRECTIVES: &[(&str, &str)] =
     &[("repl-timeout", "60"), ("repl-backlog-size", "64mb"), ("client-output-buffer-limit", "replica 0 0 0")];
@@ -26,7 +26,7 @@ struct Samples {
     /// CPU time per write of the thread that serves clients, without a replica.
     serving_alone: Vec<f64>,
     serving: Vec<f64>,
-    behind_ms: Vec<f64>,
+    lag_ms: Vec<f64>,
 }
 
 /// Returns the name of the thread that serves a node's clients. Given enough CPUs, the other threads run elsewhere.
@@ -40,12 +40,12 @@ fn serving(kind: Kind, node: &Node) -> Duration {
 
 fn measure(kind: Kind, options: &Options, samples: &mut Samples) -> Result<(), Error> {
     let (primary, replica) = (Node::start(kind, DIRECTIVES), Node::start(kind, DIRECTIVES));
-    let places = Places::here();
+    let places = CpuAssignment::here();
     pin(primary.server().pid(), &places.primary)?;
     pin(replica.server().pid(), &places.replica)?;
     pin(std::process::id(), &places.generator)?;
     if let Some(percent) = options.primary_share {
-        hold(primary.server().pid(), serving_thread(kind), percent)?;
+        limit_cpu(primary.server().pid(), serving_thread(kind), percent)?;
     }
     fill(primary.port, KEYS)?;
     let writers = Writers::new(primary.port, CONNECTIONS, PIPELINE, KEYS);
@@ -64,7 +64,7 @@ fn measure(kind: Kind, options: &Options, samples: &mut Samples) -> Result<(), E
     let with = writers.run(&Until::Sent(options.requests))?;
     let (ended, offset) = (Instant::now(), primary.info().offset());
     wait("the replica has all", || replica.info().offset() >= offset)?;
-    samples.behind_ms.push(ended.elapsed().as_secs_f64() * 1e3);
+    samples.lag_ms.push(ended.elapsed().as_secs_f64() * 1e3);
     samples.rate.push(with.requests as f64 / with.took.as_secs_f64());
     samples.serving.push(microseconds(serving(kind, &primary).saturating_sub(served), with.requests));
     samples.primary_cpu.push(microseconds(primary.server().cpu().since(cpus.0).total, with.requests));
@@ -78,7 +78,7 @@ fn measure(kind: Kind, options: &Options, samples: &mut Samples) -> Result<(), E
 fn wait(what: &str, mut condition: impl FnMut() -> bool) -> Result<(), Error> {
     let start = Instant::now();
     while !condition() {
-        if start.elapsed() > BOUND {
+        if start.elapsed() > TIMEOUT {
             return Err(format!("gave up waiting until {what}").into());
         }
         std::thread::sleep(Duration::from_millis(1));
@@ -120,15 +120,15 @@ pub fn run(options: &Options) -> Result<(), Error> {
         let (alone, with) = (median(&samples.alone_rate), median(&samples.rate));
         table.row(vec![
             name(*kind),
-            shown(alone, 0),
-            shown(with, 0),
-            shown(with / alone, 2),
-            shown(median(&samples.alone_cpu), 2),
-            shown(median(&samples.primary_cpu), 2),
-            shown(median(&samples.replica_cpu), 2),
-            shown(median(&samples.serving_alone), 2),
-            shown(median(&samples.serving), 2),
-            shown(median(&samples.behind_ms), 1),
+            format_number(alone, 0),
+            format_number(with, 0),
+            format_number(with / alone, 2),
+            format_number(median(&samples.alone_cpu), 2),
+            format_number(median(&samples.primary_cpu), 2),
+            format_number(median(&samples.replica_cpu), 2),
+            format_number(median(&samples.serving_alone), 2),
+            format_number(median(&samples.serving), 2),
+            format_number(median(&samples.lag_ms), 1),
         ]);
     }
     table.print(1);

@@ -4,12 +4,12 @@
 use crate::common::node::Info;
 use crate::common::{Kind, Node, proc};
 use crate::load::{Until, Writers, fill, peak};
-use crate::stats::{Table, median, shown};
+use crate::stats::{Table, median, format_number};
 use crate::{Error, Options, name};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-const BOUND: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the writers run before the sync begins, to measure their baseline latency.
 const LEAD: Duration = Duration::from_secs(1);
 
@@ -24,8 +24,8 @@ fn sync(primary: &Node, replica: Kind, load: &str) -> Result<(Instant, Instant),
         if Info::of(replica.port)?.link_up() {
             return Ok((start, Instant::now()));
         }
-        if start.elapsed() > BOUND {
-            return Err(format!("no link after {BOUND:?}; the replica's log:\n{}", replica.log()).into());
+        if start.elapsed() > TIMEOUT {
+            return Err(format!("no link after {TIMEOUT:?}; the replica's log:\n{}", replica.log()).into());
         }
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -48,7 +48,7 @@ fn busy(primary: &Node, replica: Kind, options: &Options, samples: &mut Samples)
     let pid = primary.server().pid();
     let before = proc::rss(pid);
     let (writes, begun, synced, most) = std::thread::scope(|scope| {
-        let writing = scope.spawn(|| writers.run(&Until::Told(&stop)).map_err(|e| e.to_string()));
+        let writing = scope.spawn(|| writers.run(&Until::Flag(&stop)).map_err(|e| e.to_string()));
         let begun = Instant::now();
         std::thread::sleep(LEAD);
         let (synced, most) = peak(pid, || sync(primary, replica, &options.load));
@@ -104,12 +104,12 @@ pub fn run(options: &Options) -> Result<(), Error> {
         table.row(vec![
             name(primary.kind),
             name(*replica),
-            shown(median(&samples.rest_s), 2),
-            shown(median(&samples.busy_s), 2),
-            shown(median(&samples.before_p99), 2),
-            shown(median(&samples.p99), 2),
-            shown(median(&samples.worst), 1),
-            shown(median(&samples.memory), 2),
+            format_number(median(&samples.rest_s), 2),
+            format_number(median(&samples.busy_s), 2),
+            format_number(median(&samples.before_p99), 2),
+            format_number(median(&samples.p99), 2),
+            format_number(median(&samples.worst), 1),
+            format_number(median(&samples.memory), 2),
         ]);
     }
     table.print(2);

@@ -69,7 +69,7 @@ impl Denial {
     }
 
     /// Returns the error for a command that was allowed when MULTI queued it but is denied at EXEC.
-    pub fn error_in_block(&self) -> Error {
+    pub fn error_at_exec(&self) -> Error {
         let what = match self.reason {
             Reason::Database => "access the specified database",
             Reason::Key => "touch the specified keys",
@@ -85,9 +85,9 @@ impl Denial {
 
 impl User {
     pub fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
-        let Some(mut reported) = objection(&self.root, request) else { return Ok(()) };
+        let Some(mut reported) = denial_reason(&self.root, request) else { return Ok(()) };
         for selector in &self.others {
-            let Some(next) = objection(selector, request) else { return Ok(()) };
+            let Some(next) = denial_reason(selector, request) else { return Ok(()) };
             reported = reported.max(next);
         }
         let (reason, index) = reported;
@@ -99,7 +99,7 @@ impl User {
     /// Checks the BY and GET options of SORT, which may read any key. As in Redis, a denial is a run-time error that
     /// neither MULTI nor ACL DRYRUN detects in advance.
     pub fn check_sort(&self, request: &Request<'_>) -> Outcome {
-        let suffices = |selector: &Selector| selector.allows_every_key(READ) && objection(selector, request).is_none();
+        let suffices = |selector: &Selector| selector.allows_every_key(READ) && denial_reason(selector, request).is_none();
         match sort::option_with_pattern(request.commands.get(request.id).name, &request.args) {
             Some(option) if !self.selectors().any(suffices) => {
                 Err(Error::with(format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")))
@@ -117,7 +117,7 @@ impl User {
 }
 
 /// Returns why the selector denies the request, and the index of the offending argument (0 for the command itself).
-fn objection(selector: &Selector, request: &Request<'_>) -> Option<(Reason, usize)> {
+fn denial_reason(selector: &Selector, request: &Request<'_>) -> Option<(Reason, usize)> {
     let (command, args) = (request.commands.get(request.id), &request.args);
     if let Some(index) = selector.databases.as_ref().and_then(|allowed| denied_database(allowed, command, request)) {
         return Some((Reason::Database, index));
@@ -173,7 +173,7 @@ fn denied_database(allowed: &BTreeSet<usize>, command: &Command, request: &Reque
         "getkeysinslot" | "countkeysinslot" if !allowed.contains(&request.database) => Some(0),
         _ if !allowed.contains(&request.database) && uses_database(command) => Some(0),
         "move" => Some(2).filter(is_denied),
-        "copy" if !allowed.contains(&generic::copied_to(args, request.database)) => Some(0),
+        "copy" if !allowed.contains(&generic::copy_destination_db(args, request.database)) => Some(0),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use crate::resp::Args;
 const UNKNOWN: RuleError = "Unknown command or category name in ACL";
 
 /// Redis and Valkey commands that Basalt lacks but accepts in rules, so that existing ACLs load unchanged.
-const FOREIGN: &[&[u8]] = &[b"client|import-source"];
+const IGNORED_COMMANDS: &[&[u8]] = &[b"client|import-source"];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Sign {
@@ -52,7 +52,7 @@ impl CommandSet {
             commands.in_category(Acl::by_name(category).ok_or(UNKNOWN)?).for_each(|id| self.set(id, sign));
         } else if let Some(id) = commands.find_original(name) {
             commands.subcommands(id).chain([id]).for_each(|id| self.set(id, sign));
-        } else if !FOREIGN.contains(&name) {
+        } else if !IGNORED_COMMANDS.contains(&name) {
             self.allow_first_argument(sign, name, commands)?;
         }
         self.rules.retain(|(_, old)| !matches!(old.strip_prefix(name), Some([] | [b'|', ..])));

@@ -12,10 +12,10 @@ use crate::config::{self, Config, LineOrigin, UserLine, text};
 use crate::types::quote::quote_if_needed;
 
 /// All users of a node by name, including the default user.
-pub type Declared = BTreeMap<String, User>;
+pub type DeclaredUsers = BTreeMap<String, User>;
 
 /// Loads the users that the configuration declares, either directly or through `aclfile`.
-pub fn load(compiler: Compiler<'_>) -> Result<Declared, String> {
+pub fn load(compiler: Compiler<'_>) -> Result<DeclaredUsers, String> {
     let Config { aclfile, users, .. } = compiler.config;
     match (aclfile.is_empty(), users.is_empty()) {
         (true, _) => compile(users, compiler),
@@ -68,8 +68,8 @@ fn with_hint(error: String, hint: Option<&str>) -> String {
 
 /// Compiles user declarations. A file may declare a user only once. Across files the last declaration wins, because
 /// CONFIG REWRITE repeats the users of included files and the command line.
-fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<Declared, String> {
-    let mut users = Declared::from([(DEFAULT_USER.to_owned(), User::default_with(&compiler.config.requirepass))]);
+fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<DeclaredUsers, String> {
+    let mut users = DeclaredUsers::from([(DEFAULT_USER.to_owned(), User::default_with(&compiler.config.requirepass))]);
     let mut seen = BTreeSet::new();
     for line in lines {
         let at_line =

@@ -13,7 +13,7 @@ pub const MAX_FILE_BYTES: u64 = 64 << 20;
 pub const LOGGED_NAME_BYTES: usize = 1024;
 
 /// The maximum number of denials logged per script. Further denials are only counted.
-pub const LOGGED_A_SCRIPT: usize = 128;
+pub const MAX_LOGGED_PER_SCRIPT: usize = 128;
 
 /// As in Redis, a denial is merged into a matching entry if that entry is among the newest `GROUPED_ENTRIES` and was
 /// updated within `GROUPED_WITHIN_US`.

@@ -39,7 +39,7 @@ impl Compiler<'_> {
     pub fn apply<'w>(self, mut user: User, words: impl Iterator<Item = &'w [u8]>) -> Result<User, String> {
         for rule in join_selectors(words)? {
             user.apply(&rule, self)
-                .map_err(|error| format!("Error in ACL SETUSER modifier '{}': {error}", shown(&rule)))?;
+                .map_err(|error| format!("Error in ACL SETUSER modifier '{}': {error}", redacted(&rule)))?;
             if user.rule_count() > MAX_RULES {
                 return Err(format!("A user can have at most {MAX_RULES} rules"));
             }
@@ -54,7 +54,7 @@ fn join_selectors<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<V
     while let Some(first) = words.next() {
         let mut rule = first.to_vec();
         while rule.starts_with(b"(") && !rule.ends_with(b")") {
-            let unmatched = || format!("Unmatched parenthesis in acl selector starting at '{}'.", shown(first));
+            let unmatched = || format!("Unmatched parenthesis in acl selector starting at '{}'.", redacted(first));
             rule.push(b' ');
             rule.extend_from_slice(words.next().ok_or_else(unmatched)?);
         }
@@ -64,7 +64,7 @@ fn join_selectors<'w>(mut words: impl Iterator<Item = &'w [u8]>) -> Result<Vec<V
 }
 
 /// Returns the rule with any password redacted, because start-up errors are logged.
-fn shown(rule: &[u8]) -> String {
+fn redacted(rule: &[u8]) -> String {
     let begins_word = |at: usize| at == 0 || rule[at - 1] == b'(' || rule[at - 1].is_ascii_whitespace();
     match (0..rule.len()).find(|at| b"<>".contains(&rule[*at]) && begins_word(*at)) {
         Some(at) => format!("{}(redacted)", String::from_utf8_lossy(&rule[..=at])),

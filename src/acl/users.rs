@@ -40,7 +40,7 @@ impl Users {
     }
 
     /// Returns whether connections are logged in as the default user without AUTH.
-    pub fn are_open(&self) -> bool {
+    pub fn allows_anonymous(&self) -> bool {
         let default = self.default_user();
         default.is_enabled() && default.takes_any_password()
     }

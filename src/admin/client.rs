@@ -29,20 +29,20 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn over(stream: impl Read + Write + Send + 'static) -> Client {
+    pub fn from_stream(stream: impl Read + Write + Send + 'static) -> Client {
         Client { stream: Box::new(stream), input: Vec::new() }
     }
 
     /// Authenticates with AUTH. Fails with `PermissionDenied` if the node rejects the credentials.
     pub fn log_in(&mut self, user: &[u8], password: &[u8]) -> io::Result<()> {
-        match self.ask(&[b"AUTH", user, password])? {
+        match self.request(&[b"AUTH", user, password])? {
             Reply::Error(text) => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
             _ => Ok(()),
         }
     }
 
     /// Sends a command and returns its reply. An error reply is returned as `Ok`.
-    pub fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
+    pub fn request(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         let mut request = Vec::new();
         write_command(&mut request, words.len(), words.iter().map(AsRef::as_ref));
         self.stream.write_all(&request)?;
@@ -102,7 +102,7 @@ impl Client {
 
     /// Runs INFO for one section. An error reply is returned as `Err`.
     pub fn info(&mut self, section: &str) -> io::Result<Info> {
-        Info::of(self.ask(&["INFO", section])?)
+        Info::of(self.request(&["INFO", section])?)
     }
 }
 
@@ -183,7 +183,7 @@ impl Options {
         let text = |name| matches.get_one::<String>(name);
         let password = match text("pass-file") {
             Some(path) => {
-                let content = fs::read_to_string(path).map_err(|error| about(path, error))?;
+                let content = fs::read_to_string(path).map_err(|error| with_context(path, error))?;
                 Some(content.trim_end_matches(['\r', '\n']).into())
             }
             None => env::var_os("REDISCLI_AUTH").map(|password| password.into_encoded_bytes()),
@@ -222,12 +222,12 @@ impl Options {
 
     /// Connects without logging in.
     pub fn connect_anonymously(&self) -> io::Result<Client> {
-        self.open().map_err(|error| about(&self.address(), error))
+        self.open().map_err(|error| with_context(&self.address(), error))
     }
 
     fn open(&self) -> io::Result<Client> {
         if let Some(path) = &self.socket {
-            return with_timeout(UnixStream::connect(path)?, self.timeout).map(Client::over);
+            return with_timeout(UnixStream::connect(path)?, self.timeout).map(Client::from_stream);
         }
         let mut stream = Err(io::Error::other("the name has no address"));
         for address in (self.host.as_str(), self.port).to_socket_addrs()? {
@@ -236,8 +236,8 @@ impl Options {
         let stream = with_timeout(stream?, self.timeout)?;
         stream.set_nodelay(true)?;
         match &self.tls {
-            Some(tls) => tls.connect(&self.host, stream).map(Client::over),
-            None => Ok(Client::over(stream)),
+            Some(tls) => tls.connect(&self.host, stream).map(Client::from_stream),
+            None => Ok(Client::from_stream(stream)),
         }
     }
 }
@@ -248,6 +248,6 @@ pub fn with_timeout<S: AsFd>(stream: S, timeout: Duration) -> io::Result<S> {
     Ok(stream)
 }
 
-fn about(what: &str, error: io::Error) -> io::Error {
+fn with_context(what: &str, error: io::Error) -> io::Error {
     io::Error::other(format!("{what}: {error}"))
 }

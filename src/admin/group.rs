@@ -81,7 +81,7 @@ pub fn hand_over(matches: &ArgMatches) -> io::Result<()> {
             if view.primary != group.node || !view.has_successor {
                 return Ok(view.primary);
             }
-            group.ask(&mut view.sentinel, "FAILOVER")?;
+            group.query(&mut view.sentinel, "FAILOVER")?;
         }
         Err(io::Error::other("a failover is in progress"))
     })?;
@@ -182,11 +182,11 @@ impl Group {
     fn view_of(&self, sentinel: &Options) -> io::Result<View> {
         let malformed = || io::Error::other("a Sentinel's reply is malformed");
         let mut sentinel = sentinel.connect()?;
-        let state = self.ask(&mut sentinel, "MASTER")?;
-        let replicas = self.ask(&mut sentinel, "REPLICAS")?;
+        let state = self.query(&mut sentinel, "MASTER")?;
+        let replicas = self.query(&mut sentinel, "REPLICAS")?;
         // Query the address last, so that it is no older than the epoch. Unlike MASTER, this subcommand returns a
         // promoted replica before the failover has finished.
-        let address = self.ask(&mut sentinel, "GET-MASTER-ADDR-BY-NAME")?;
+        let address = self.query(&mut sentinel, "GET-MASTER-ADDR-BY-NAME")?;
         let [host, port] = items(&address) else { return Err(malformed()) };
         let may_succeed =
             |replica: &Reply| !has_flag(replica, "s_down") && field(replica, "slave-priority") != Some("0");
@@ -202,8 +202,8 @@ impl Group {
         })
     }
 
-    fn ask(&self, sentinel: &mut Client, subcommand: &str) -> io::Result<Reply> {
-        match sentinel.ask(&["SENTINEL", subcommand, &self.name])? {
+    fn query(&self, sentinel: &mut Client, subcommand: &str) -> io::Result<Reply> {
+        match sentinel.request(&["SENTINEL", subcommand, &self.name])? {
             Reply::Error(text) => Err(io::Error::other(text)),
             reply => Ok(reply),
         }

@@ -35,18 +35,18 @@ pub fn run(matches: &ArgMatches) -> io::Result<()> {
 /// Checks that the node responds. Makes up to two attempts, which share the timeout.
 fn alive(mut options: Options) -> io::Result<()> {
     options.timeout /= 2;
-    match options.connect().and_then(|mut client| client.ask(&["PING"])) {
+    match options.connect().and_then(|mut client| client.request(&["PING"])) {
         Ok(_) => Ok(()),
         // A changed password is no reason to restart a node.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         // CLIENT PAUSE delays AUTH and PING, but not an arity error. This probe is the fallback because it increments
         // `errorstats`.
-        Err(_) => options.connect_anonymously()?.ask(&["ECHO"]).map(drop),
+        Err(_) => options.connect_anonymously()?.request(&["ECHO"]).map(drop),
     }
 }
 
 fn ready(client: &mut Client) -> io::Result<Info> {
-    let info = match client.ask(&["INFO", "persistence", "replication", "cluster"])? {
+    let info = match client.request(&["INFO", "persistence", "replication", "cluster"])? {
         Reply::Error(text) if text.starts_with("NOAUTH") => {
             Err(io::Error::other("it wants a password: use --pass-file or REDISCLI_AUTH"))
         }
@@ -54,10 +54,10 @@ fn ready(client: &mut Client) -> io::Result<Info> {
     }?;
     require(info.get("loading") != Some("1"), "it is loading its data")?;
     require(info.get("master_link_status") != Some("down"), "it is not synchronised with its primary")?;
-    let is_busy = matches!(client.ask(&["PING"])?, Reply::Error(text) if text.starts_with("BUSY"));
+    let is_busy = matches!(client.request(&["PING"])?, Reply::Error(text) if text.starts_with("BUSY"));
     require(!is_busy, "it is busy running a script")?;
     if info.get("cluster_enabled") == Some("1") {
-        let cluster = Info::of(client.ask(&["CLUSTER", "INFO"])?)?;
+        let cluster = Info::of(client.request(&["CLUSTER", "INFO"])?)?;
         require(cluster.get("cluster_state") == Some("ok"), "its cluster is down")?;
     }
     Ok(info)

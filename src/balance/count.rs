@@ -21,10 +21,10 @@ use super::{Reason, WARM};
 /// The relative shortfall from the best count, in throughput or CPU time per request, that a search accepts.
 const TOLERANCE: f64 = 0.1;
 /// The minimum increase in the probability of being within [`TOLERANCE`] that justifies a step.
-const WORTH_A_STEP: f64 = 0.025;
+const MIN_STEP_GAIN: f64 = 0.025;
 /// If its best count has a probability below `CONFIDENT`, a search probes `PROBE` times that count, unless it has
 /// already measured `PROBED` times that count.
-const SURE: f64 = 0.8;
+const CONFIDENT: f64 = 0.8;
 const PROBE: f64 = 3.0;
 const PROBED: f64 = 1.4;
 /// A settled load changes its count if the probability of being within `SETTLED_TOLERANCE` is below `UNLIKELY`.
@@ -68,7 +68,7 @@ enum Cause {
 }
 
 #[derive(Default)]
-pub struct Count {
+pub struct CountChooser {
     /// The current load as measured before each step of the last search.
     history: Vec<Load>,
     /// The load at the end of the search, or `None` during a search.
@@ -91,7 +91,7 @@ pub struct Count {
     bar_lasts_ms: u64,
 }
 
-impl Count {
+impl CountChooser {
     /// Returns the shard count to use, and the reason. `hot` is the hottest slot's share of the command time.
     pub fn choose(&mut self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> (usize, Reason) {
         self.history.retain(|earlier| earlier.has_shape_of(load));
@@ -104,7 +104,7 @@ impl Count {
         if !self.settled.is_some_and(|settled| load.is_slowed_from(&settled)) {
             self.fast_ms = now_ms;
         }
-        let (shards, reason) = self.wish(load, hot, now_ms, max_shards);
+        let (shards, reason) = self.target_count(load, hot, now_ms, max_shards);
         if let Some(before) = self.failed_growth(load, shards).filter(|_| reason != Reason::Contention) {
             return (before.min(shards), Reason::Loss);
         }
@@ -115,7 +115,7 @@ impl Count {
         (shards, reason)
     }
 
-    fn wish(&self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> (usize, Reason) {
+    fn target_count(&self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> (usize, Reason) {
         let (active, total) = (load.active, &load.total);
         if total.busy + total.waited < WARM && (active == 1 || !load.covers(&self.outgrown)) {
             return (1, Reason::Spare);
@@ -146,7 +146,7 @@ impl Count {
     }
 
     /// Records that the shard count on which `load` was measured is about to change.
-    pub fn leave(&mut self, load: &Load, reason: Reason, now_ms: u64) {
+    pub fn record_change(&mut self, load: &Load, reason: Reason, now_ms: u64) {
         if self.settled.is_some() {
             let is_recheck = reason == Reason::Queueing && self.has_rejected_growth(load);
             self.cause = if is_recheck { Cause::Recheck } else { Cause::Revision };
@@ -214,16 +214,16 @@ impl Count {
         let loads: Vec<Load> = self.history.iter().chain([load]).copied().collect();
         let curves = Curves::new(&loads, hot, max_shards, 1.0);
         let best = curves.best(TOLERANCE);
-        let chance = curves.chance(best, TOLERANCE);
+        let chance = curves.probability(best, TOLERANCE);
         // Only a measurement with spare shards reveals the demand.
         let largest = loads.iter().map(|load| load.active).fold(1, usize::max);
         let is_unexplored = best <= largest && largest < max_shards && (largest as f64) < PROBED * best as f64;
         let can_return = self.history.len() + 3 <= STEPS;
         let is_new = self.cause == Cause::NewLoad && !load.is_settled() && !load.has_shape_of(&self.probed);
-        if chance < SURE && is_unexplored && can_return && is_new {
+        if chance < CONFIDENT && is_unexplored && can_return && is_new {
             return (max_shards.min((PROBE * best as f64) as usize), Reason::Probe);
         }
-        let is_worthwhile = chance > curves.chance(load.active, TOLERANCE) + WORTH_A_STEP;
+        let is_worthwhile = chance > curves.probability(load.active, TOLERANCE) + MIN_STEP_GAIN;
         (if is_worthwhile { best } else { load.active }, Reason::Queueing)
     }
 
@@ -248,10 +248,10 @@ impl Count {
         let aim = expected.best(TOLERANCE);
         let is_worthwhile = if aim >= active {
             let tolerance = if is_rejected { REJECTED_TOLERANCE } else { SETTLED_TOLERANCE };
-            may_grow && expected.chance(active, tolerance) < UNLIKELY
+            may_grow && expected.probability(active, tolerance) < UNLIKELY
         } else {
             let can_spare =
-                |surged: Curves| surged.best(TOLERANCE) < active && surged.chance(active, SETTLED_TOLERANCE) < UNLIKELY;
+                |surged: Curves| surged.best(TOLERANCE) < active && surged.probability(active, SETTLED_TOLERANCE) < UNLIKELY;
             has_receded && can_spare(curves(SETTLED_HEADROOM))
         };
         // A load that has grown slowly needs only a few more shards.

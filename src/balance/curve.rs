@@ -34,7 +34,7 @@ const SHARED_WEIGHT: f64 = 1e-4;
 
 pub struct Curves {
     /// The candidate shard counts, ascending and at most one eighth apart.
-    numbers: Vec<usize>,
+    counts: Vec<usize>,
     /// For each curve and each candidate count: the relative throughput deficit and the relative excess of CPU time per
     /// request.
     shortfalls: [Vec<Performance>; DRAWS],
@@ -50,7 +50,7 @@ impl Curves {
     /// Computes the curves up to `max_shards`, with demand multiplied by `surge`. `loads` are measurements of one load,
     /// and the last is for the current count.
     pub fn new(loads: &[Load], hot: f64, max_shards: usize, surge: f64) -> Curves {
-        let (loads, scales) = Load::at_one_speed(loads);
+        let (loads, scales) = Load::normalize_speed(loads);
         let model = Model::fit(&loads, hot);
         let measure = |(&load, scale): (&Load, f64)| Measured { load, scale, supply: model.supply(load.active) };
         let measured: Vec<_> = loads.iter().zip(scales).map(measure).collect();
@@ -68,25 +68,25 @@ impl Curves {
             let errors: Vec<_> = measured.iter().map(|measured| error(measured, demand)).collect();
             demand.ceiling *= surge * if demand.kind == Kind::Open { OPEN_HEADROOM } else { 1.0 };
             let curve = each.iter().map(|(shards, supply, weights)| {
-                let (point, error) = (demand.meet(supply), correction(&errors, weights));
+                let (point, error) = (demand.equilibrium(supply), correction(&errors, weights));
                 let gain = tilt * (*shards as f64).ln() * point.present / model.clients;
                 Performance { rate: point.rate * (error.rate + gain).exp(), cost: point.cost * error.cost.exp() }
             });
             shortfalls(curve.collect())
         };
-        Curves { shortfalls: std::array::from_fn(curve), numbers }
+        Curves { shortfalls: std::array::from_fn(curve), counts: numbers }
     }
 
     /// Returns the count that is most likely to be within `tolerance` of the best.
     pub fn best(&self, tolerance: f64) -> usize {
-        let chances = self.numbers.iter().map(|&shards| (shards, self.chance(shards, tolerance)));
+        let chances = self.counts.iter().map(|&shards| (shards, self.probability(shards, tolerance)));
         chances.max_by(|a, b| a.1.total_cmp(&b.1)).map_or(1, |(shards, _)| shards)
     }
 
     /// Returns the probability that the given count is within `tolerance` of the best, in both throughput and CPU time
     /// per request.
-    pub fn chance(&self, shards: usize, tolerance: f64) -> f64 {
-        let Ok(at) = self.numbers.binary_search(&shards) else { return 0.0 };
+    pub fn probability(&self, shards: usize, tolerance: f64) -> f64 {
+        let Ok(at) = self.counts.binary_search(&shards) else { return 0.0 };
         let within = |shortfall: f64, blur: f64| {
             let margin = (tolerance - shortfall) / blur;
             0.5 + 0.5 * margin / (1.0 + margin * margin).sqrt()

@@ -15,8 +15,8 @@ const LOWEST_CEILING: f64 = 0.88;
 const FIRST_STEP: f64 = 0.04;
 /// The minimum think time in seconds, from a client's replies to its next round, and the usual value on the same
 /// machine or switch.
-const LEAST_AWAY: f64 = 7e-6;
-const USUAL_AWAY: f64 = 15e-6;
+const MIN_THINK_TIME: f64 = 7e-6;
+const USUAL_THINK_TIME: f64 = 15e-6;
 /// The prior probabilities of distant clients, an open-loop load and a load generator, relative to nearby clients.
 const DISTANT_PRIOR: f64 = 0.3;
 const OPEN_PRIOR: f64 = 0.25;
@@ -32,7 +32,7 @@ const IDLE_ERROR: f64 = 0.3;
 const PARKS_ERROR: f64 = 0.35;
 const BATCHES_ERROR: f64 = 0.12;
 const QUEUED_ERROR: f64 = 0.15;
-const FREEDOM: f64 = 3.0;
+const DEGREES_OF_FREEDOM: f64 = 3.0;
 
 #[derive(Clone, Copy)]
 pub struct Demand {
@@ -63,7 +63,7 @@ impl Demand {
     /// Returns equally likely demands, given the measurements.
     pub fn infer(measured: &[Measured], clients: f64) -> [Demand; DRAWS] {
         let served = measured.iter().map(|each| each.load.total.rounds()).fold(0.0, f64::max);
-        let growth = ((clients / LEAST_AWAY / served).max(1.2) / FIRST_STEP).powf(1.0 / (CEILINGS - 1) as f64);
+        let growth = ((clients / MIN_THINK_TIME / served).max(1.2) / FIRST_STEP).powf(1.0 / (CEILINGS - 1) as f64);
         let (mut sums, mut sum) = (Vec::with_capacity(3 * CEILINGS), 0.0);
         for kind in [Kind::Closed, Kind::Open, Kind::Generator] {
             for above in std::iter::successors(Some(FIRST_STEP), |above| Some(above * growth)).take(CEILINGS) {
@@ -81,11 +81,11 @@ impl Demand {
     }
 
     /// Returns the operating point at which supply equals this demand.
-    pub fn meet(self, supply: &Supply) -> Point {
+    pub fn equilibrium(self, supply: &Supply) -> Point {
         let clients = supply[supply.len() - 1].present;
         let think_time = match self.kind {
             Kind::Closed => clients / self.ceiling,
-            Kind::Open => USUAL_AWAY,
+            Kind::Open => USUAL_THINK_TIME,
             Kind::Generator => GENERATOR_BACKLOG.min(clients) / self.ceiling,
         };
         let unserved = |point: &Point| (clients - point.present) / think_time - point.rate;
@@ -115,9 +115,9 @@ impl Demand {
         let below = |metric: f64, limit: f64, sharpness: i32| 1.0 / (1.0 + (metric / limit).powi(sharpness));
         let think_time = clients / self.ceiling;
         match self.kind {
-            Kind::Closed => (DISTANT_PRIOR + below(think_time, 2.0 * USUAL_AWAY, 4)) * below(LEAST_AWAY, think_time, 8),
-            Kind::Open => OPEN_PRIOR * below(USUAL_AWAY, think_time, 2) * below(OPEN_CLIENTS, clients, 2),
-            Kind::Generator => GENERATOR_PRIOR * below(LEAST_AWAY, 1.0 / self.ceiling, 8),
+            Kind::Closed => (DISTANT_PRIOR + below(think_time, 2.0 * USUAL_THINK_TIME, 4)) * below(MIN_THINK_TIME, think_time, 8),
+            Kind::Open => OPEN_PRIOR * below(USUAL_THINK_TIME, think_time, 2) * below(OPEN_CLIENTS, clients, 2),
+            Kind::Generator => GENERATOR_PRIOR * below(MIN_THINK_TIME, 1.0 / self.ceiling, 8),
         }
     }
 }
@@ -127,7 +127,7 @@ impl Measured {
     pub fn expected(&self, demand: Demand) -> Point {
         // On a slower machine an open-loop load is relatively higher. Other clients slow down with the machine.
         let scale = if demand.kind == Kind::Open { self.scale } else { 1.0 };
-        Demand { ceiling: scale * demand.ceiling, ..demand }.meet(&self.supply)
+        Demand { ceiling: scale * demand.ceiling, ..demand }.equilibrium(&self.supply)
     }
 
     fn likelihood(&self, demand: Demand) -> f64 {
@@ -148,6 +148,6 @@ impl Measured {
         ];
         let deviations =
             metrics.map(|(seen, expected, floor, error)| ((seen + floor) / (expected + floor)).ln() / error);
-        deviations.iter().map(|each| 1.0 + each * each / FREEDOM).product::<f64>().powf(-(FREEDOM + 1.0) / 2.0)
+        deviations.iter().map(|each| 1.0 + each * each / DEGREES_OF_FREEDOM).product::<f64>().powf(-(DEGREES_OF_FREEDOM + 1.0) / 2.0)
     }
 }

@@ -9,9 +9,9 @@ use super::{Decision, PATIENCE, REGRET_MS, Sample, move_ms};
 use crate::slots::{SLOTS, SlotMap};
 
 /// The number of sampled commands per active shard that completes a batch.
-const BATCH_PER_CORE: usize = 64;
+const BATCH_PER_SHARD: usize = 64;
 /// The sampled time per active shard that also completes a batch, for workloads with few, slow commands.
-const BATCH_MICROS_PER_CORE: u64 = 200_000;
+const BATCH_MICROS_PER_SHARD: u64 = 200_000;
 /// The shortest time that a batch covers.
 const BATCH_MS: u64 = 300;
 /// The maximum number of sampled commands in a batch. Further samples are dropped.
@@ -24,7 +24,7 @@ const RELIEF: f64 = 1.3;
 /// similarly hot slots do not alternate.
 const MORE_ISOLATED: f64 = 4.0;
 /// The minimum shard count for isolating a hot slot: one shard for that slot, and one for all others.
-pub const ISOLATING_CORES: usize = 2;
+pub const MIN_SHARDS_TO_ISOLATE: usize = 2;
 /// Commands that take at least this long delay others, because time slices never interrupt a command. Every such
 /// command is sampled.
 const SLOW_MICROS: u32 = 200;
@@ -56,7 +56,7 @@ impl Heat {
     pub fn add(&mut self, sample: &Sample) {
         // Downsample by command time, so that no slow command is lost among many quick ones.
         let all_micros: u64 = sample.heat.iter().map(|(_, micros)| u64::from(*micros)).sum();
-        let period = 1 + all_micros / (2 * BATCH_PER_CORE * sample.active).min(BATCH_LIMIT / 4) as u64;
+        let period = 1 + all_micros / (2 * BATCH_PER_SHARD * sample.active).min(BATCH_LIMIT / 4) as u64;
         let mut due = 0;
         for &(slot, micros) in &sample.heat {
             due += u64::from(micros);
@@ -68,12 +68,12 @@ impl Heat {
         self.batch_micros += all_micros;
         self.batch_ms += sample.elapsed_ms;
         let active = sample.active;
-        let is_enough = self.batch.len() >= (BATCH_PER_CORE * active).min(BATCH_LIMIT)
-            || self.batch_micros >= BATCH_MICROS_PER_CORE * active as u64;
+        let is_enough = self.batch.len() >= (BATCH_PER_SHARD * active).min(BATCH_LIMIT)
+            || self.batch_micros >= BATCH_MICROS_PER_SHARD * active as u64;
         if is_enough && self.batch_ms >= BATCH_MS.max(PATIENCE * move_ms(sample.transfers, 1, 2)) {
             self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
             (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
-            let [older, newer] = [&self.older, &self.newer].map(|profile| profile.hot_slots(ISOLATING_CORES).pop());
+            let [older, newer] = [&self.older, &self.newer].map(|profile| profile.hot_slots(MIN_SHARDS_TO_ISOLATE).pop());
             self.hottest = newer.filter(|_| older == newer);
         }
         if let Some(slot) = self.hottest.filter(|slot| disturbs(*slot, sample)) {
@@ -90,7 +90,7 @@ impl Heat {
     /// Returns the hottest slot's share of the command time, or 0 unless it stands out from the noise and is still in
     /// use.
     pub fn hottest_share(&self, sample: &Sample) -> f64 {
-        let hot = self.newer.hot_slots(BATCH_PER_CORE / 2);
+        let hot = self.newer.hot_slots(BATCH_PER_SHARD / 2);
         let hottest = hot.first().filter(|hottest| sample.heat.iter().any(|(slot, _)| slot == *hottest));
         hottest.map_or(0.0, |&slot| (self.newer.share(&(slot..slot + 1)) / (1.0 - EVEN_SHARE)).min(1.0))
     }
@@ -123,7 +123,7 @@ impl Heat {
         if active == 1 || self.older.0.is_empty() {
             return None;
         }
-        let plan = self.older.plan(active, map.cores(), &self.large);
+        let plan = self.older.plan(active, map.shard_count(), &self.large);
         let is_better = |profile: &Profile| {
             let (old, new) = (profile.peak(map), profile.peak(&plan));
             old > RELIEF * new || (old > new && profile.isolated(&plan) > MORE_ISOLATED * profile.isolated(map))
@@ -185,7 +185,7 @@ impl Profile {
 
     /// Returns the hottest shard's share of the heat.
     fn peak(&self, map: &SlotMap) -> f64 {
-        let mut shares = vec![0.0; map.cores()];
+        let mut shares = vec![0.0; map.shard_count()];
         map.runs().for_each(|(slots, shard)| shares[shard] += self.share(&slots));
         shares.into_iter().fold(0.0, f64::max)
     }
@@ -252,7 +252,7 @@ impl Profile {
         }
         SlotMap::with_counts(&counts)
             .expect("the last range ends with the last slot")
-            .pinning(pins.iter().map(|pin| (pin.slot, pin.shard)))
+            .with_pins(pins.iter().map(|pin| (pin.slot, pin.shard)))
     }
 }
 

@@ -29,7 +29,7 @@ const IDLE: f64 = 0.1;
 
 /// The per-second load of one shard, or the sum over several shards.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CoreLoad {
+pub struct LoadMetrics {
     /// Seconds on a CPU. `waited` is seconds in the run queue.
     pub busy: f64,
     pub waited: f64,
@@ -52,8 +52,8 @@ pub struct CoreLoad {
     pub queued: f64,
 }
 
-impl CoreLoad {
-    pub fn add(&mut self, other: &CoreLoad, weight: f64) {
+impl LoadMetrics {
+    pub fn add(&mut self, other: &LoadMetrics, weight: f64) {
         self.busy += weight * other.busy;
         self.waited += weight * other.waited;
         self.commands += weight * other.commands;
@@ -85,7 +85,7 @@ pub struct Sample {
     pub elapsed_ms: u64,
     pub active: usize,
     /// The sum over the active shards.
-    pub total: CoreLoad,
+    pub total: LoadMetrics,
     /// The number of CPUs that are idle or used by the shards, if measured.
     pub processors: Option<f64>,
     /// Slot and microseconds of sampled commands. Slots may repeat.
@@ -98,7 +98,7 @@ pub struct Sample {
 #[derive(Clone, Copy, Default)]
 pub struct Load {
     pub active: usize,
-    pub total: CoreLoad,
+    pub total: LoadMetrics,
     pub processors: Option<f64>,
     /// How long this load has lasted.
     pub age_ms: u64,
@@ -130,15 +130,15 @@ impl Load {
 
     /// Normalises measurements of one load to a common machine speed, which is estimated from the time per command.
     /// Also returns the factor applied to the rates of each measurement.
-    pub fn at_one_speed(loads: &[Load]) -> (Vec<Load>, Vec<f64>) {
-        let mean = |metric: fn(&CoreLoad) -> f64| {
+    pub fn normalize_speed(loads: &[Load]) -> (Vec<Load>, Vec<f64>) {
+        let mean = |metric: fn(&LoadMetrics) -> f64| {
             loads.iter().map(|load| metric(&load.total).ln()).sum::<f64>() / loads.len() as f64
         };
-        let command = mean(CoreLoad::command_time).exp();
+        let command = mean(LoadMetrics::command_time).exp();
         let pipeline = mean(|total| total.commands.max(1.0) / total.rounds()).exp();
         let scaled = |&(mut load): &Load| {
             let scale = (load.total.command_time() / command).powf(SPEED_SHARE).clamp(1.0 / SPEED_RANGE, SPEED_RANGE);
-            let CoreLoad { commands, coordinated, reads, hops, batches, parks, .. } = &mut load.total;
+            let LoadMetrics { commands, coordinated, reads, hops, batches, parks, .. } = &mut load.total;
             // All measurements have the same pipeline depth, so the measured reads would only add noise.
             *reads = *commands / pipeline;
             for count in [commands, coordinated, reads, hops, batches, parks] {
@@ -196,7 +196,7 @@ impl Load {
 
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CoreLoad { commands, clients, queued, busy, waited, .. } = self.total;
+        let LoadMetrics { commands, clients, queued, busy, waited, .. } = self.total;
         write!(f, "{commands:.0} requests/s of {clients:.0} clients with {queued:.0} queued ")?;
         write!(f, "use {busy:.2} processors and wait for {waited:.2}")
     }

@@ -5,8 +5,8 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-use super::CoreLoad;
-use crate::types::rng::Dice;
+use super::LoadMetrics;
+use crate::types::rng::Rng;
 
 /// Event coalescing, as in the runtime: `(connections, events, wait)`. A shard with that many active connections per
 /// millisecond sleeps until it has `events` events or `wait` has passed.
@@ -64,15 +64,15 @@ impl Workload {
 /// A steady state: the load summed over the shards, and the number of idle CPUs.
 #[derive(Clone, Copy)]
 pub struct State {
-    pub total: CoreLoad,
+    pub total: LoadMetrics,
     pub idle: f64,
 }
 
-pub fn uniform(rng: &mut Dice) -> f64 {
+pub fn uniform(rng: &mut Rng) -> f64 {
     (rng.below(1 << 30) as f64 + 0.5) / f64::from(1 << 30)
 }
 
-pub fn log_uniform(rng: &mut Dice, low: f64, high: f64) -> f64 {
+pub fn log_uniform(rng: &mut Rng, low: f64, high: f64) -> f64 {
     low * (high / low).powf(uniform(rng))
 }
 
@@ -82,7 +82,7 @@ impl Machine {
     }
 
     /// Returns a machine whose costs are each between half and twice the measured value.
-    pub fn random(processors: usize, rng: &mut Dice) -> Machine {
+    pub fn random(processors: usize, rng: &mut Rng) -> Machine {
         let mut machine = Machine::measured(processors);
         let Machine { read_write, wake_up, batch, hop, client, turn, .. } = &mut machine;
         for cost in [read_write, wake_up, batch, hop, client, turn] {
@@ -98,10 +98,10 @@ impl Machine {
         run.advance(3 * load.connections + 300);
         let began = run.now;
         for shard in &mut run.shards {
-            (shard.tally, shard.useful, shard.began) = (CoreLoad::default(), 0.0, shard.done.max(began));
+            (shard.tally, shard.useful, shard.began) = (LoadMetrics::default(), 0.0, shard.done.max(began));
         }
         run.advance(5 * load.connections + 3000);
-        let (mut total, mut rounds) = (CoreLoad::default(), 0.0);
+        let (mut total, mut rounds) = (LoadMetrics::default(), 0.0);
         for shard in &run.shards {
             let span = (shard.done.max(run.now) - shard.began).max(1.0);
             total.add(&shard.tally, 1.0 / span);
@@ -117,7 +117,7 @@ impl Machine {
         total.clients = load.connections as f64;
         let client = if load.local_client { rounds * run.client_time() } else { 0.0 };
         let unshared = self.processors.saturating_sub(load.neighbours);
-        let used = |shard: &Core| shard.tally.busy / (shard.done.max(run.now) - shard.began).max(1.0);
+        let used = |shard: &SimulatedShard| shard.tally.busy / (shard.done.max(run.now) - shard.began).max(1.0);
         State {
             total,
             idle: (unshared as f64 - run.shards.iter().take(unshared).map(used).sum::<f64>() - client).max(0.0),
@@ -143,7 +143,7 @@ struct Batch {
 }
 
 #[derive(Default)]
-struct Core {
+struct SimulatedShard {
     reads: VecDeque<u32>,
     inbox: Vec<Batch>,
     outbox: Vec<(usize, Batch)>,
@@ -152,7 +152,7 @@ struct Core {
     done: f64,
     connections: usize,
     recent_reads: VecDeque<f64>,
-    tally: CoreLoad,
+    tally: LoadMetrics,
     useful: f64,
     began: f64,
 }
@@ -170,13 +170,13 @@ struct Run {
     load: Workload,
     /// Shard indices, repeated in proportion to their share of the commands, for picking a random owner.
     owners: Vec<usize>,
-    shards: Vec<Core>,
+    shards: Vec<SimulatedShard>,
     connections: Vec<Connection>,
     /// The time at which each CPU becomes free.
     free: Vec<f64>,
     events: BinaryHeap<Reverse<(u64, Event)>>,
     now: f64,
-    rng: Dice,
+    rng: Rng,
 }
 
 impl Run {
@@ -186,12 +186,12 @@ impl Run {
             machine,
             load,
             owners: shares.iter().enumerate().flat_map(entries).collect(),
-            shards: shares.iter().map(|_| Core::default()).collect(),
+            shards: shares.iter().map(|_| SimulatedShard::default()).collect(),
             connections: Vec::new(),
             free: vec![0.0; machine.processors],
             events: BinaryHeap::new(),
             now: 0.0,
-            rng: Dice::new(1),
+            rng: Rng::new(1),
         };
         // Assign each connection to the shard with the least work.
         let mut work: Vec<f64> = shares.iter().map(|share| share * load.pipeline as f64 * load.command).collect();
@@ -200,7 +200,7 @@ impl Run {
             work[home] += (machine.read_write + load.pipeline as f64 * machine.hop) / load.connections as f64;
             run.shards[home].connections += 1;
             run.connections.push(Connection { home, ..Connection::default() });
-            run.ask(id as u32);
+            run.schedule_request(id as u32);
         }
         run
     }
@@ -221,7 +221,7 @@ impl Run {
                 }
                 Event::Reply(id) => {
                     replies -= 1;
-                    self.ask(id);
+                    self.schedule_request(id);
                 }
                 Event::Post(shard) => {
                     while let Some((to, batch)) = self.shards[shard as usize].outbox.pop() {
@@ -239,7 +239,7 @@ impl Run {
         self.machine.client * (1.0 + self.load.pipeline as f64 / 100.0)
     }
 
-    fn ask(&mut self, id: u32) {
+    fn schedule_request(&mut self, id: u32) {
         let (load, time) = (self.load, self.client_time() * (0.5 + uniform(&mut self.rng)));
         let mut ready = self.now + time;
         if load.local_client {

@@ -24,9 +24,9 @@ mod simulator;
 use std::ops::RangeInclusive;
 
 use crate::slots::SlotMap;
-use count::Count;
-use heat::{Heat, ISOLATING_CORES};
-pub use load::{CoreLoad, Sample};
+use count::CountChooser;
+use heat::{Heat, MIN_SHARDS_TO_ISOLATE};
+pub use load::{LoadMetrics, Sample};
 use load::{Load, SETTLED_MS, Window};
 
 /// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
@@ -57,9 +57,9 @@ pub struct Decision {
 pub struct Balancer {
     window: Window,
     heat: Heat,
-    count: Count,
+    count: CountChooser,
     /// The time of the next evaluation of a settled load.
-    look_ms: u64,
+    next_check_ms: u64,
     /// When all active shards were last needed. `released_ms` is when shards were last released in a lull, and
     /// `hold_ms` is how long the next lull must last before a release.
     needed_ms: u64,
@@ -82,7 +82,7 @@ impl Balancer {
         }
         self.heat.add(sample);
         let load = self.window.add(sample);
-        let max_shards = (*allowed.end()).clamp(1, current.cores());
+        let max_shards = (*allowed.end()).clamp(1, current.shard_count());
         let min_shards = (*allowed.start()).clamp(1, max_shards);
         self.fallback.take_if(|(shards, map)| *shards == active && map == current);
         self.is_repairing = self.fallback.is_some();
@@ -92,13 +92,13 @@ impl Balancer {
                 Some((active.clamp(min_shards, max_shards), Reason::Configuration))
             }
             None if min_shards == max_shards => None,
-            None => load.and_then(|load| self.follow(&load, sample, min_shards, max_shards)),
+            None => load.and_then(|load| self.next_shard_count(&load, sample, min_shards, max_shards)),
         };
         let is_disturbed = self.disturbing_slot(now_ms).is_some_and(|slot| !current.isolates(slot));
         let decision = match change {
             Some((shards, reason)) => Decision {
                 active: shards,
-                slots: self.heat.map(shards, current.cores()),
+                slots: self.heat.map(shards, current.shard_count()),
                 reason: load.map_or_else(|| reason.text().to_owned(), |load| format!("{} ({load})", reason.text())),
             },
             None if load.is_some_and(|load| load.total.busy >= WARM || is_disturbed) => {
@@ -156,7 +156,7 @@ impl Balancer {
     }
 
     /// Returns a new shard count once the load has justified it for long enough.
-    fn follow(
+    fn next_shard_count(
         &mut self,
         load: &Load,
         sample: &Sample,
@@ -164,13 +164,13 @@ impl Balancer {
         max_shards: usize,
     ) -> Option<(usize, Reason)> {
         let (active, now_ms) = (sample.active, sample.now_ms);
-        if load.is_settled() && now_ms < self.look_ms {
+        if load.is_settled() && now_ms < self.next_check_ms {
             return None;
         }
-        self.look_ms = now_ms + SETTLED_MS;
+        self.next_check_ms = now_ms + SETTLED_MS;
         let (mut shards, mut reason) = self.count.choose(load, self.heat.hottest_share(sample), now_ms, max_shards);
-        if shards < ISOLATING_CORES && max_shards >= ISOLATING_CORES && self.heat.disturbing_slot(now_ms).is_some() {
-            (shards, reason) = (ISOLATING_CORES, Reason::HotSlot);
+        if shards < MIN_SHARDS_TO_ISOLATE && max_shards >= MIN_SHARDS_TO_ISOLATE && self.heat.disturbing_slot(now_ms).is_some() {
+            (shards, reason) = (MIN_SHARDS_TO_ISOLATE, Reason::HotSlot);
         }
         shards = shards.clamp(min_shards, max_shards);
         if shards >= active {
@@ -192,7 +192,7 @@ impl Balancer {
             let lull_ms = now_ms - released_ms;
             self.hold_ms = if lull_ms < REGRET_MS { (2 * (self.hold_ms + lull_ms)).min(LONGEST_HOLD_MS) } else { 0 };
         }
-        self.count.leave(load, reason, now_ms);
+        self.count.record_change(load, reason, now_ms);
         Some((shards, reason))
     }
 }

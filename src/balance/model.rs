@@ -7,7 +7,7 @@
 //!
 //! Knows nothing of client think time.
 
-use super::load::{CoreLoad, Load};
+use super::load::{LoadMetrics, Load};
 
 /// The initial values of the fit, in CPU seconds: a read with its write, a wake-up, a batch's round trip to another
 /// shard, a command in a batch, and coordinating a cross-shard command.
@@ -66,7 +66,7 @@ pub struct Point {
 impl Model {
     /// Fits one model to all measurements of a load. `loads` must be non-empty and normalised to one machine speed.
     pub fn fit(loads: &[Load], hot: f64) -> Model {
-        let mean = |metric: fn(&CoreLoad) -> f64| {
+        let mean = |metric: fn(&LoadMetrics) -> f64| {
             loads.iter().map(|load| metric(&load.total) / load.total.rounds()).sum::<f64>() / loads.len() as f64
         };
         Model {
@@ -110,7 +110,7 @@ struct Layout {
     in_commands: f64,
     speed: Speed,
     /// The latency of a round without queueing.
-    alone: f64,
+    unloaded_latency: f64,
     /// The fraction of a short queue that a round waits for despite the saved wake-ups. `knee` is the exponent that
     /// blends in the rest.
     early: f64,
@@ -157,7 +157,7 @@ impl Layout {
             work: read_write + executing + crossing,
             in_commands,
             speed,
-            alone,
+            unloaded_latency: alone,
             early: (0.78 - 0.24 * homes / clients - 3.1 * wake_up / alone + 0.48 * in_commands).clamp(-0.5, 0.95),
             knee: 1.0 + 4.06 * (-1.88 / shards).exp(),
             overlap: [0.65, 0.38].map(|overlap| overlap * (0.29 * fan_out / shards).exp() * (1.0 - 1.0 / clients)),
@@ -197,9 +197,9 @@ impl Layout {
     /// Returns the latency of a round. `queue` is the bottleneck's service time for all clients at the node.
     fn time_at_node(&self, queue: f64) -> f64 {
         if self.shards == 1.0 {
-            return queue.max(self.alone + 0.6 * GATHERING * self.gathers);
+            return queue.max(self.unloaded_latency + 0.6 * GATHERING * self.gathers);
         }
-        let (alone, others) = (self.alone + 0.6 * GATHERING * self.gathers, 1.0 - 1.0 / self.model.clients);
+        let (alone, others) = (self.unloaded_latency + 0.6 * GATHERING * self.gathers, 1.0 - 1.0 / self.model.clients);
         let wait = self.early * others * queue;
         wait + alone * (1.0 + others * ((queue - wait) / alone).powf(self.knee)).powf(1.0 / self.knee)
     }
@@ -240,7 +240,7 @@ fn batches(shards: f64, misses: [f64; 2], together: f64) -> (f64, f64) {
 }
 
 /// Returns the command time, capped at the CPU time. Commands are timed by the wall clock, which can exceed it.
-fn executing(total: &CoreLoad) -> f64 {
+fn executing(total: &LoadMetrics) -> f64 {
     total.executing.min(total.busy)
 }
 

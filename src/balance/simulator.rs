@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use super::machine::{Machine, State, Workload, log_uniform, uniform};
 use super::*;
 use crate::slots::SLOTS;
-use crate::types::rng::Dice;
+use crate::types::rng::Rng;
 
 const ROUND_MS: u64 = 100;
 /// The time that the driver needs to redistribute connections after a move.
@@ -28,7 +28,7 @@ struct Node {
     balancer: Balancer,
     machine: Machine,
     states: HashMap<Vec<u64>, State>,
-    rng: Dice,
+    rng: Rng,
     drift: f64,
     allowed: RangeInclusive<usize>,
     active: usize,
@@ -47,7 +47,7 @@ impl Node {
             balancer: Balancer::default(),
             machine: Machine::measured(shards),
             states: HashMap::new(),
-            rng: Dice::new(seed),
+            rng: Rng::new(seed),
             drift: 0.0,
             allowed: 1..=shards,
             active: 1,
@@ -133,31 +133,31 @@ impl Node {
 
     fn carry_out(&mut self, Decision { active, slots, reason }: Decision) {
         assert!(self.allowed.contains(&active), "{reason}");
-        assert!((0..self.map.cores()).all(|shard| slots.slots_of(shard).is_empty() == (shard >= active)), "{reason}");
+        assert!((0..self.map.shard_count()).all(|shard| slots.slots_of(shard).is_empty() == (shard >= active)), "{reason}");
         let reached = if self.moves_fail { self.map.towards(&slots, 100) } else { slots };
         let shift = |shard| u64::from(self.map.range_of(shard).end.abs_diff(reached.range_of(shard).end));
-        let farthest = (0..reached.cores()).map(shift).max().unwrap();
+        let farthest = (0..reached.shard_count()).map(shift).max().unwrap();
         let transfers = (self.keys / KEYS_PER_TRANSFER) as u64 * farthest / u64::from(SLOTS);
         self.now_ms += transfers / TRANSFERS_PER_MS + SPREAD_MS;
-        self.active = reached.cores_in_use();
+        self.active = reached.shards_in_use();
         self.map = reached;
         self.changes += 1;
         self.balancer.moved(self.now_ms, !self.moves_fail);
     }
 
     /// Returns how far throughput and CPU time per request fall short of the best.
-    fn shortfall(&mut self, load: Workload, best: &CoreLoad) -> [f64; 2] {
+    fn shortfall(&mut self, load: Workload, best: &LoadMetrics) -> [f64; 2] {
         let total = self.state(load).total;
         [1.0 - total.commands / best.commands, cost(&total) / cost(best) - 1.0]
     }
 }
 
-fn cost(total: &CoreLoad) -> f64 {
+fn cost(total: &LoadMetrics) -> f64 {
     total.busy / total.commands
 }
 
 /// Simulates the load on a fixed number of shards with the best borders.
-fn on_fixed(machine: Machine, load: Workload, active: usize) -> CoreLoad {
+fn on_fixed(machine: Machine, load: Workload, active: usize) -> LoadMetrics {
     let hottest = load.hot.max(1.0 / active as f64);
     let share = |shard| if shard == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
     machine.serve(load, &(0..active).map(share).collect::<Vec<_>>()).total
@@ -166,7 +166,7 @@ fn on_fixed(machine: Machine, load: Workload, active: usize) -> CoreLoad {
 /// Returns the count with the lowest CPU time per request among the counts within 5% of the highest throughput.
 /// Candidates are at most one eighth apart. An open-loop load is raised by 5% for the choice, so that the best count
 /// drops none of it.
-fn best(machine: Machine, load: Workload) -> (usize, CoreLoad) {
+fn best(machine: Machine, load: Workload) -> (usize, LoadMetrics) {
     let raised = Workload { offered: load.offered / 0.95, ..load };
     let numbers = (1..=machine.processors).filter(|active| active % (active.next_power_of_two() / 16).max(1) == 0);
     let all: Vec<_> = numbers.map(|active| (active, on_fixed(machine, raised, active))).collect();
@@ -177,7 +177,7 @@ fn best(machine: Machine, load: Workload) -> (usize, CoreLoad) {
 }
 
 fn random_case(shards: usize, seed: u64) -> (Node, Workload) {
-    let rng = &mut Dice::new(seed * 100 + shards as u64);
+    let rng = &mut Rng::new(seed * 100 + shards as u64);
     let machine = Machine::random(shards, rng);
     let pipeline = if rng.below(3) == 0 { 1 } else { log_uniform(rng, 2.0, 101.0) as usize };
     let mut load = Workload::closed(log_uniform(rng, 1.0, 2001.0) as usize, pipeline);
@@ -195,7 +195,7 @@ fn random_case(shards: usize, seed: u64) -> (Node, Workload) {
         _ => {}
     }
     let heat_samples = if load.hot > 0.0 { 128 } else { 0 };
-    (Node { machine, heat_samples, ..Node::new(shards, rng.roll()) }, load)
+    (Node { machine, heat_samples, ..Node::new(shards, rng.next_u64()) }, load)
 }
 
 fn seeds() -> std::ops::Range<u64> {
@@ -263,7 +263,7 @@ fn plain_loads_are_near_the_best_fixed_number_after_two_seconds() {
 }
 
 #[test]
-fn cores_are_given_back_when_the_load_ends() {
+fn shards_are_released_when_the_load_ends() {
     for seed in seeds() {
         let mut node = Node::new(16, seed);
         node.run(Workload::closed(2000, 1), 20_000);
@@ -319,7 +319,7 @@ fn processors_are_left_to_neighbours_that_stay() {
 }
 
 #[test]
-fn a_hot_slot_gets_its_own_core_and_even_heat_moves_nothing() {
+fn a_hot_slot_gets_its_own_shard_and_even_heat_moves_nothing() {
     for (seed, shards) in seeds().flat_map(|seed| [2, 3, 8, 64].map(|shards| (seed, shards))) {
         let (mut node, load) = (Node::fixed(shards, seed), Workload::closed(2000, 16));
         node.run(load, 200_000 / shards as u64);
@@ -333,19 +333,19 @@ fn a_hot_slot_gets_its_own_core_and_even_heat_moves_nothing() {
 }
 
 #[test]
-fn a_large_slot_stays_on_its_core_and_the_others_make_way() {
+fn a_large_slot_stays_on_its_shard_and_other_slots_move() {
     for (hot, others) in [(0.0, 3900..4300), (0.2, 500..1800), (0.6, 0..1)] {
         let (mut node, load) = (Node::fixed(4, 0), Workload { hot, ..Workload::closed(2000, 16) });
         node.balancer.set_large_slots(vec![(HOT_SLOT, 1)]);
         node.heat_samples = 256;
         node.run(load, 60_000);
-        assert_eq!(node.map.core_of(HOT_SLOT), 1);
+        assert_eq!(node.map.shard_of(HOT_SLOT), 1);
         assert!(others.contains(&(node.map.slots_of(1).len() - 1)) && node.changes <= 2, "{}", node.map);
     }
 }
 
 #[test]
-fn hot_slots_avoid_the_cores_of_large_ones_and_large_ones_part_only_if_they_overload_their_core() {
+fn hot_slots_avoid_shards_with_large_slots_and_large_slots_separate_only_on_overload() {
     let shards_of = |hot: &[u16], large: &[(u16, usize)]| {
         let mut balancer = Balancer::default();
         let heat = hot.iter().map(|slot| (*slot, 400)).cycle().take(200).collect();
@@ -353,7 +353,7 @@ fn hot_slots_avoid_the_cores_of_large_ones_and_large_ones_part_only_if_they_over
         (0..2).for_each(|_| balancer.heat.add(&sample));
         balancer.set_large_slots(large.to_vec());
         let map = balancer.plan(2, 2);
-        [1, 2, 3].map(|slot| map.core_of(slot))
+        [1, 2, 3].map(|slot| map.shard_of(slot))
     };
     assert_eq!(shards_of(&[1], &[(2, 1)]), [0, 1, 1]);
     assert_eq!(shards_of(&[1], &[(1, 0), (2, 0)]), [0, 0, 1]);
@@ -362,7 +362,7 @@ fn hot_slots_avoid_the_cores_of_large_ones_and_large_ones_part_only_if_they_over
 
 #[test]
 fn two_slots_that_are_about_as_hot_do_not_take_turns() {
-    let (mut node, mut rng) = (Node::fixed(2, 0), Dice::new(1));
+    let (mut node, mut rng) = (Node::fixed(2, 0), Rng::new(1));
     while node.now_ms < TEN_MINUTES_MS {
         node.now_ms += ROUND_MS;
         let heat = (0..10).map(|_| (HOT_SLOT + 1000 * rng.below(2) as u16, 10_000)).collect();
@@ -372,23 +372,23 @@ fn two_slots_that_are_about_as_hot_do_not_take_turns() {
             node.carry_out(decision);
         }
     }
-    assert_ne!(node.map.core_of(HOT_SLOT), node.map.core_of(HOT_SLOT + 1000));
+    assert_ne!(node.map.shard_of(HOT_SLOT), node.map.shard_of(HOT_SLOT + 1000));
     assert!(node.changes <= 2, "{}", node.changes);
 }
 
 /// Counters get reset, clients come and go within a sample, and clocks disagree. The balancer must cope, because it
 /// runs on a thread that also serves clients.
 #[test]
-fn figures_that_make_no_sense_lead_to_valid_decisions() {
+fn nonsensical_metrics_lead_to_valid_decisions() {
     for seed in 0..100 * seeds().end {
-        let (mut node, rng) = (Node::new([2, 3, 16][seed as usize % 3], seed), &mut Dice::new(seed));
+        let (mut node, rng) = (Node::new([2, 3, 16][seed as usize % 3], seed), &mut Rng::new(seed));
         let mut metric = |most: f64| if rng.below(4) == 0 { 0.0 } else { log_uniform(rng, most / 1e4, most) };
         let [busy, waited, executing, processors] = [(); 4].map(|()| metric(100.0));
         let [commands, reads, hops, batches, coordinated, parks] = [(); 6].map(|()| metric(1e8));
         let [clients, queued] = [(); 2].map(|()| metric(1e4));
         let total =
-            CoreLoad { busy, waited, commands, executing, reads, hops, batches, coordinated, parks, clients, queued };
-        let large = (0..rng.below(4)).map(|slot| (slot as u16, rng.below(node.map.cores())));
+            LoadMetrics { busy, waited, commands, executing, reads, hops, batches, coordinated, parks, clients, queued };
+        let large = (0..rng.below(4)).map(|slot| (slot as u16, rng.below(node.map.shard_count())));
         node.balancer.set_large_slots(large.collect());
         while node.now_ms < 3_000 {
             node.now_ms += ROUND_MS;
@@ -404,13 +404,13 @@ fn figures_that_make_no_sense_lead_to_valid_decisions() {
 }
 
 #[test]
-fn a_large_slot_of_a_core_that_goes_out_of_service_moves_once() {
+fn a_large_slot_on_a_deactivated_shard_moves_once() {
     let (mut balancer, mut map, mut owners) = (Balancer::default(), SlotMap::even(8), vec![7]);
     balancer.set_large_slots(vec![(SLOTS - 1, 7)]);
     let target = balancer.plan(1, 8);
     while map != target {
         map = map.towards(&target, 1000);
-        owners.push(map.core_of(SLOTS - 1));
+        owners.push(map.shard_of(SLOTS - 1));
     }
     owners.dedup();
     assert_eq!(owners, [7, 0]);
@@ -418,7 +418,7 @@ fn a_large_slot_of_a_core_that_goes_out_of_service_moves_once() {
 
 #[test]
 fn isolation_follows_slow_commands_to_another_slot_on_a_node_that_is_mostly_idle() {
-    let (map, _) = script(20, |second, _| {
+    let (map, _) = run_scenario(20, |second, _| {
         let mut sample = beside_hot_slot(6, 5_000, 1);
         sample.heat.iter_mut().filter(|(slot, _)| *slot == HOT_SLOT && second >= 10).for_each(|(slot, _)| *slot += 1);
         sample
@@ -449,7 +449,7 @@ fn failed_moves_back_off_and_the_node_recovers() {
 }
 
 /// Runs a three-shard node on synthetic samples. Returns the final map and all decisions.
-fn script(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<Decision>) {
+fn run_scenario(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap, Vec<Decision>) {
     let (mut node, mut decisions) = (Node::new(3, 0), Vec::new());
     while node.now_ms < seconds * 1000 {
         node.now_ms += ROUND_MS;
@@ -470,26 +470,26 @@ fn beside_hot_slot(count: usize, micros: u32, others: u16) -> Sample {
     let heat: Vec<_> =
         std::iter::repeat_n((HOT_SLOT, micros), count).chain((0..others).map(|slot| (slot, 40))).collect();
     let (busy, commands) = (count as f64 * f64::from(micros) / 1e5, 10.0 * heat.len() as f64);
-    let total = CoreLoad { busy, executing: busy, commands, reads: commands, clients: 9.0, ..CoreLoad::default() };
+    let total = LoadMetrics { busy, executing: busy, commands, reads: commands, clients: 9.0, ..LoadMetrics::default() };
     Sample { total, heat, ..Sample::default() }
 }
 
 #[test]
-fn a_slot_that_delays_others_is_isolated_although_no_more_is_served() {
+fn a_slot_that_delays_others_is_isolated_without_a_throughput_gain() {
     for (count, micros, others) in [(99, 1_000, 1), (6, 15_000, 1), (5, 15_000, 200)] {
-        assert!(script(20, |_, _| beside_hot_slot(count, micros, 0)).1.is_empty());
+        assert!(run_scenario(20, |_, _| beside_hot_slot(count, micros, 0)).1.is_empty());
         let for_a_minute = |second, _| beside_hot_slot(if second < 60 { count } else { 0 }, micros, others);
-        let (map, decisions) = script(2, for_a_minute);
+        let (map, decisions) = run_scenario(2, for_a_minute);
         assert!(map.isolates(HOT_SLOT));
         assert_eq!(decisions.len(), 1);
-        assert_eq!(script(80, for_a_minute).1.iter().map(|decision| decision.active).collect::<Vec<_>>(), [2, 1]);
+        assert_eq!(run_scenario(80, for_a_minute).1.iter().map(|decision| decision.active).collect::<Vec<_>>(), [2, 1]);
     }
 }
 
 #[test]
 fn only_slow_commands_disturb_and_one_unsampled_client_is_enough() {
     let isolates = |count, micros, waited| {
-        let (map, _) = script(3, |_, _| {
+        let (map, _) = run_scenario(3, |_, _| {
             let mut sample = beside_hot_slot(count, micros, 0);
             sample.total.commands += 10.0 * (1.0 + count as f64 / 10.0);
             sample.total.waited = waited;
@@ -502,17 +502,17 @@ fn only_slow_commands_disturb_and_one_unsampled_client_is_enough() {
 
 #[test]
 fn a_hot_slot_that_comes_and_goes_is_not_followed_each_time() {
-    let (_, decisions) = script(600, |second, _| beside_hot_slot(if second % 20 < 3 { 6 } else { 0 }, 15_000, 1));
+    let (_, decisions) = run_scenario(600, |second, _| beside_hot_slot(if second % 20 < 3 { 6 } else { 0 }, 15_000, 1));
     assert_eq!(decisions.len(), 3);
 }
 
 /// Simulates commands that lock all shards, which the model does not cover.
 #[test]
-fn growth_that_serves_less_is_taken_back_and_seldom_repeated() {
-    let (map, decisions) = script(600, |_, active| {
+fn growth_that_lowers_throughput_is_reverted_and_rarely_retried() {
+    let (map, decisions) = run_scenario(600, |_, active| {
         let (commands, busy, queued) = if active == 1 { (50e3, 1.0, 0.0) } else { (30e3, 0.7 * active as f64, 45.0) };
-        let work = CoreLoad { commands, reads: commands, executing: commands * 1e-5, ..CoreLoad::default() };
-        Sample { total: CoreLoad { busy, queued, clients: 50.0, ..work }, ..Sample::default() }
+        let work = LoadMetrics { commands, reads: commands, executing: commands * 1e-5, ..LoadMetrics::default() };
+        Sample { total: LoadMetrics { busy, queued, clients: 50.0, ..work }, ..Sample::default() }
     });
     assert_eq!(map, SlotMap::even_over(1, 3));
     assert!((2..=8).contains(&decisions.len()));
@@ -521,15 +521,15 @@ fn growth_that_serves_less_is_taken_back_and_seldom_repeated() {
 /// Returns a sample in which fifty clients saturate the shards with `commands` commands per second, each taking
 /// `seconds`.
 fn saturated(commands: f64, seconds: f64, active: usize) -> Sample {
-    let work = CoreLoad { commands, reads: commands / 16.0, executing: commands * seconds, ..CoreLoad::default() };
-    Sample { total: CoreLoad { busy: active as f64, queued: 45.0, clients: 50.0, ..work }, ..Sample::default() }
+    let work = LoadMetrics { commands, reads: commands / 16.0, executing: commands * seconds, ..LoadMetrics::default() };
+    Sample { total: LoadMetrics { busy: active as f64, queued: 45.0, clients: 50.0, ..work }, ..Sample::default() }
 }
 
 /// Simulates scripts that use undeclared keys. Commands slow down so much that the load looks like a different one.
 #[test]
-fn a_collapse_after_growth_bars_it() {
+fn a_collapse_after_growth_bars_further_growth() {
     for busy in [0.4, 1.03, 2.0] {
-        let (map, decisions) = script(600, |_, active| {
+        let (map, decisions) = run_scenario(600, |_, active| {
             let mut collapsed = saturated(17e3, 20e-6, active);
             collapsed.total.busy = busy;
             if active == 1 { saturated(417e3, 2e-6, 1) } else { collapsed }
@@ -541,9 +541,9 @@ fn a_collapse_after_growth_bars_it() {
 
 /// Compares an MGET of eight keys with an equally slow single-key command.
 #[test]
-fn quick_commands_that_need_coordination_stay_on_one_core() {
+fn quick_commands_that_need_coordination_stay_on_one_shard() {
     for (coordinated, stays) in [(290e3, true), (0.0, false)] {
-        let (_, decisions) = script(10, |_, active| {
+        let (_, decisions) = run_scenario(10, |_, active| {
             let mut sample = saturated(290e3, 2.8e-6, active);
             sample.total.coordinated = coordinated;
             sample
@@ -553,17 +553,17 @@ fn quick_commands_that_need_coordination_stay_on_one_core() {
 }
 
 #[test]
-fn growth_that_brings_nothing_is_measured_twice_and_no_more() {
-    let (map, decisions) = script(600, |_, active| saturated(29e3, 33e-6, active));
+fn growth_without_gain_is_measured_only_twice() {
+    let (map, decisions) = run_scenario(600, |_, active| saturated(29e3, 33e-6, active));
     assert_eq!(map, SlotMap::even_over(1, 3));
     assert_eq!(decisions.iter().filter(|decision| decision.active == 1).count(), 2);
 }
 
 #[test]
-fn a_load_that_dips_during_the_search_still_gets_its_cores() {
+fn a_load_that_dips_during_the_search_still_gets_its_shards() {
     let (map, decisions) =
-        script(20, |second, active| saturated(29e3 * if second == 0 { 1.0 } else { active as f64 }, 33e-6, active));
-    assert_eq!((decisions[1].active, map.core_of(SLOTS - 1)), (1, 2));
+        run_scenario(20, |second, active| saturated(29e3 * if second == 0 { 1.0 } else { active as f64 }, 33e-6, active));
+    assert_eq!((decisions[1].active, map.shard_of(SLOTS - 1)), (1, 2));
 }
 
 #[test]
@@ -575,7 +575,7 @@ fn the_start_of_a_load_is_left_out_of_its_average() {
 }
 
 #[test]
-fn moves_that_are_put_off_need_no_repair_and_become_rare() {
+fn postponed_moves_need_no_repair_and_back_off() {
     let (mut node, mut tries) = (Node::new(4, 0), 0);
     while node.now_ms < 120_000 {
         node.now_ms += ROUND_MS;

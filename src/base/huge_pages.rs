@@ -16,14 +16,14 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use super::memory;
-use super::sys::{self, PageAdvice, SmallPages};
+use super::sys::{self, PageAdvice, SmallPagesGuard};
 
 /// Up to this number of shards, all memory may be in huge pages.
 const FEW_SHARDS: usize = 4;
 /// Managed address space per shard. It exceeds the size of an empty shard's blocks.
 const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
 /// Used bytes per shard above which new memory will most likely be filled with data.
-const MUCH_DATA_PER_SHARD: usize = 2 << 20;
+const DATA_THRESHOLD_PER_SHARD: usize = 2 << 20;
 /// A region becomes a huge page at `DENSE_PERCENT` resident, and returns to small pages below `SPARSE_PERCENT`.
 const DENSE_PERCENT: usize = 75;
 const SPARSE_PERCENT: usize = 50;
@@ -32,19 +32,19 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 const COLLAPSES_PER_REVIEW: usize = 16;
 const SETTINGS: &str = "/sys/kernel/mm/transparent_hugepage";
 
-static HELD_BACK: Mutex<Option<SmallPages>> = Mutex::new(None);
+static STARTUP_GUARD: Mutex<Option<SmallPagesGuard>> = Mutex::new(None);
 static MANAGED: Mutex<Option<Regions>> = Mutex::new(None);
 
 /// Disables huge pages for the process until [`prepare_for`] supplies the shard count. Call it before the first
 /// allocation.
-pub fn hold_back() {
-    *HELD_BACK.lock().unwrap_or_else(PoisonError::into_inner) = SmallPages::begin();
+pub fn disable_at_startup() {
+    *STARTUP_GUARD.lock().unwrap_or_else(PoisonError::into_inner) = SmallPagesGuard::begin();
 }
 
 /// Selects the policy for a node with `shards` shards. Call it before their threads start. Does nothing if the kernel
 /// has no huge pages or a sandbox hides the required interfaces.
 pub fn prepare_for(shards: usize) {
-    let guard = HELD_BACK.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let guard = STARTUP_GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
     if shards > FEW_SHARDS {
         manage(shards);
     } else if let Some(guard) = guard {
@@ -79,7 +79,7 @@ fn region_starts(addresses: &Range<usize>, region_bytes: usize) -> impl Iterator
 fn manage(shards: usize) {
     let mut managed = MANAGED.lock().unwrap_or_else(PoisonError::into_inner);
     if managed.is_none() {
-        let start_reviews = || thread::Builder::new().name("huge-pages".into()).spawn(keep_reviewing).is_ok();
+        let start_reviews = || thread::Builder::new().name("huge-pages".into()).spawn(review_loop).is_ok();
         *managed = Regions::new().filter(|_| start_reviews());
     }
     if let Some(regions) = &mut *managed {
@@ -87,7 +87,7 @@ fn manage(shards: usize) {
     }
 }
 
-fn keep_reviewing() {
+fn review_loop() {
     loop {
         thread::sleep(REVIEW_INTERVAL);
         if let Some(regions) = &mut *MANAGED.lock().unwrap_or_else(PoisonError::into_inner) {
@@ -97,21 +97,21 @@ fn keep_reviewing() {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pages {
+enum PageState {
     Small,
     /// The region was untouched, and its first fault gets a huge page.
     HugeAtFault,
     Huge,
 }
 
-impl Pages {
-    fn next(self, resident_percent: usize, has_much_data: bool) -> Pages {
+impl PageState {
+    fn next(self, resident_percent: usize, has_much_data: bool) -> PageState {
         match (self, resident_percent) {
-            (_, 0) if has_much_data => Pages::HugeAtFault,
-            (_, DENSE_PERCENT..) | (Pages::Huge, SPARSE_PERCENT..) => Pages::Huge,
+            (_, 0) if has_much_data => PageState::HugeAtFault,
+            (_, DENSE_PERCENT..) | (PageState::Huge, SPARSE_PERCENT..) => PageState::Huge,
             // The kernel had no huge page available at the fault, and may create one later.
-            (Pages::HugeAtFault, 1..) if has_much_data => Pages::HugeAtFault,
-            _ => Pages::Small,
+            (PageState::HugeAtFault, 1..) if has_much_data => PageState::HugeAtFault,
+            _ => PageState::Small,
         }
     }
 }
@@ -119,15 +119,15 @@ impl Pages {
 struct Regions {
     region_bytes: usize,
     /// The start address and page state of each region.
-    regions: Vec<(usize, Pages)>,
+    regions: Vec<(usize, PageState)>,
     shards: usize,
     /// The resident bytes of the process at the last review that finished all its work.
-    reviewed_at: Option<usize>,
+    resident_at_last_review: Option<usize>,
 }
 
 impl Regions {
     fn new() -> Option<Regions> {
-        Some(Regions { region_bytes: huge_page_bytes()?, regions: Vec::new(), shards: 0, reviewed_at: None })
+        Some(Regions { region_bytes: huge_page_bytes()?, regions: Vec::new(), shards: 0, resident_at_last_review: None })
     }
 
     /// Extends the managed address space to fit `shards` shards.
@@ -144,27 +144,27 @@ impl Regions {
     }
 
     fn add(&mut self, addresses: Range<usize>) {
-        self.regions.extend(region_starts(&addresses, self.region_bytes).map(|start| (start, Pages::Small)));
+        self.regions.extend(region_starts(&addresses, self.region_bytes).map(|start| (start, PageState::Small)));
         sys::advise(addresses, PageAdvice::Small);
     }
 
     fn review_if_changed(&mut self) {
         let resident = memory::resident_bytes().unwrap_or(0);
-        if self.reviewed_at.is_none_or(|before| before.abs_diff(resident) >= self.region_bytes / 2) {
-            self.reviewed_at = self.review().then_some(resident);
+        if self.resident_at_last_review.is_none_or(|before| before.abs_diff(resident) >= self.region_bytes / 2) {
+            self.resident_at_last_review = self.review().then_some(resident);
         }
     }
 
     /// Adjusts the page size of each region to its usage. Returns false if some regions must wait for the next review.
     fn review(&mut self) -> bool {
-        let has_much_data = memory::used_bytes() >= self.shards * MUCH_DATA_PER_SHARD;
+        let has_much_data = memory::used_bytes() >= self.shards * DATA_THRESHOLD_PER_SHARD;
         let (mut collapses, mut flags) = (0, Vec::new());
         for (start, pages) in &mut self.regions {
             let region = *start..*start + self.region_bytes;
             let Ok(resident) = sys::resident_bytes_in(region.clone(), &mut flags) else { continue };
             let next = pages.next((resident * 100).div_ceil(self.region_bytes), has_much_data);
             match (*pages, next) {
-                (Pages::Small, Pages::Huge) => {
+                (PageState::Small, PageState::Huge) => {
                     collapses += 1;
                     if collapses > COLLAPSES_PER_REVIEW {
                         continue;
@@ -172,9 +172,9 @@ impl Regions {
                     sys::advise(region.clone(), PageAdvice::Huge);
                     sys::advise(region, PageAdvice::Collapse);
                 }
-                (Pages::Small, Pages::HugeAtFault) => sys::advise(region, PageAdvice::Huge),
-                (Pages::HugeAtFault | Pages::Huge, Pages::Small) => sys::advise(region, PageAdvice::Small),
-                (Pages::Small, Pages::Small) | (Pages::HugeAtFault | Pages::Huge, Pages::HugeAtFault | Pages::Huge) => {
+                (PageState::Small, PageState::HugeAtFault) => sys::advise(region, PageAdvice::Huge),
+                (PageState::HugeAtFault | PageState::Huge, PageState::Small) => sys::advise(region, PageAdvice::Small),
+                (PageState::Small, PageState::Small) | (PageState::HugeAtFault | PageState::Huge, PageState::HugeAtFault | PageState::Huge) => {
                 }
             }
             *pages = next;
@@ -185,7 +185,7 @@ impl Regions {
 
 #[cfg(test)]
 mod tests {
-    use super::Pages::{Huge, HugeAtFault, Small};
+    use super::PageState::{Huge, HugeAtFault, Small};
 
     #[test]
     fn pages_follow_the_use_of_a_region() {

@@ -25,7 +25,7 @@ const SLOTS: usize = 256;
 const COMPUTED_CLASSES_BYTES: usize = 32 << 10;
 
 /// Whether blocks come from the system allocator, the only one that AddressSanitizer checks. They are still counted.
-const FROM_SYSTEM: bool = cfg!(feature = "system-allocator");
+const USE_SYSTEM_ALLOCATOR: bool = cfg!(feature = "system-allocator");
 
 /// One thread's byte counter. It is aligned to two cache lines, because the prefetcher fetches lines in pairs.
 #[repr(align(128))]
@@ -43,16 +43,16 @@ static PEAK: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// This thread's slot. It is const-initialized and has no destructor, so it is usable throughout the thread's life.
-    static MINE: Cell<Option<&'static Slot>> = const { Cell::new(None) };
-    static RELEASE: Release = const { Release };
+    static THREAD_SLOT: Cell<Option<&'static Slot>> = const { Cell::new(None) };
+    static RELEASE: SlotReleaser = const { SlotReleaser };
 }
 
 /// Releases the thread's slot when the thread exits.
-struct Release;
+struct SlotReleaser;
 
-impl Drop for Release {
+impl Drop for SlotReleaser {
     fn drop(&mut self) {
-        if let Some(slot) = MINE.replace(Some(&SHARED))
+        if let Some(slot) = THREAD_SLOT.replace(Some(&SHARED))
             && !std::ptr::eq(slot, &SHARED)
         {
             slot.owned.store(false, Ordering::Release);
@@ -68,7 +68,7 @@ pub struct Counting;
 
 /// Returns whether mimalloc's default alignment for this size satisfies `layout`.
 #[inline]
-fn is_plain(layout: Layout) -> bool {
+fn has_default_alignment(layout: Layout) -> bool {
     layout.align() <= 8 || (layout.align() <= 16 && layout.size() > 8)
 }
 
@@ -80,9 +80,9 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
         let block = unsafe {
-            if FROM_SYSTEM {
+            if USE_SYSTEM_ALLOCATOR {
                 System.alloc(layout)
-            } else if is_plain(layout) {
+            } else if has_default_alignment(layout) {
                 mi_malloc(layout.size())
             } else {
                 MiMalloc.alloc(layout)
@@ -96,9 +96,9 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
         let block = unsafe {
-            if FROM_SYSTEM {
+            if USE_SYSTEM_ALLOCATOR {
                 System.alloc_zeroed(layout)
-            } else if is_plain(layout) {
+            } else if has_default_alignment(layout) {
                 mi_zalloc(layout.size())
             } else {
                 MiMalloc.alloc_zeroed(layout)
@@ -112,15 +112,15 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         adjust(-(good_size(layout.size()) as i64));
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
-        unsafe { if FROM_SYSTEM { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
+        unsafe { if USE_SYSTEM_ALLOCATOR { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        let plain = is_plain(layout) && (layout.align() <= 8 || new_size > 8);
+        let plain = has_default_alignment(layout) && (layout.align() <= 8 || new_size > 8);
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
         let moved = unsafe {
-            if FROM_SYSTEM {
+            if USE_SYSTEM_ALLOCATOR {
                 System.realloc(block, layout, new_size)
             } else if plain {
                 mi_realloc(block, new_size)
@@ -146,7 +146,7 @@ fn count_new(block: *mut u8, layout: Layout) -> *mut u8 {
 /// Counts bytes that were obtained outside the allocator, or released if `bytes` is negative.
 #[inline]
 pub fn adjust(bytes: i64) {
-    let slot = MINE.get().unwrap_or_else(claim);
+    let slot = THREAD_SLOT.get().unwrap_or_else(claim);
     if std::ptr::eq(slot, &SHARED) {
         slot.bytes.fetch_add(bytes, Ordering::Relaxed);
     } else {
@@ -163,15 +163,15 @@ fn claim() -> &'static Slot {
     };
     let found = REGISTRY.iter().enumerate().find(|(_, slot)| free(slot));
     let Some((index, slot)) = found else {
-        MINE.set(Some(&SHARED));
+        THREAD_SLOT.set(Some(&SHARED));
         return &SHARED;
     };
     CLAIMED.fetch_max(index + 1, Ordering::Release);
     // Set first: registering the destructor may itself allocate.
-    MINE.set(Some(slot));
+    THREAD_SLOT.set(Some(slot));
     if RELEASE.try_with(|_| ()).is_err() {
         // The thread's destructors have already run, so the slot would never be released.
-        MINE.set(Some(&SHARED));
+        THREAD_SLOT.set(Some(&SHARED));
         slot.owned.store(false, Ordering::Release);
         return &SHARED;
     }
@@ -208,7 +208,7 @@ pub fn by_thread() -> Vec<i64> {
 
 /// Returns the net bytes allocated by the calling thread.
 pub fn thread_bytes() -> i64 {
-    MINE.get().map_or(0, |slot| slot.bytes.load(Ordering::Relaxed))
+    THREAD_SLOT.get().map_or(0, |slot| slot.bytes.load(Ordering::Relaxed))
 }
 
 /// Bytes in use that `maxmemory` ignores. They hold messages that notify clients of evicted keys, so evicting more keys
@@ -220,14 +220,14 @@ pub fn thread_bytes() -> i64 {
 pub struct Uncounted(usize);
 
 #[repr(align(128))]
-struct AllUncounted(AtomicUsize);
+struct UncountedTotal(AtomicUsize);
 
-static UNCOUNTED: AllUncounted = AllUncounted(AtomicUsize::new(0));
+static UNCOUNTED: UncountedTotal = UncountedTotal(AtomicUsize::new(0));
 
 impl Uncounted {
     /// Reserves an upper estimate for an upcoming allocation. Hold it until [`Uncounted::add_since`] has the real size,
     /// because other shards may check memory usage in between.
-    pub fn ahead(bytes: usize) -> Uncounted {
+    pub fn reserve(bytes: usize) -> Uncounted {
         UNCOUNTED.0.fetch_add(bytes, Ordering::Relaxed);
         Uncounted(bytes)
     }
@@ -284,7 +284,7 @@ pub fn is_sparse<T>(block: &T) -> bool {
     if tests::ALL_IS_SPARSE.get() {
         return true;
     }
-    if FROM_SYSTEM {
+    if USE_SYSTEM_ALLOCATOR {
         return false; // not a mimalloc page
     }
     // SAFETY: this reads the counters of the block's page, which lives as long as the block. Another thread that
@@ -296,7 +296,7 @@ pub fn is_sparse<T>(block: &T) -> bool {
 
 /// Statistics of a defragmentation pass, which moves blocks out of sparse pages.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Moves {
+pub struct DefragStats {
     /// Number of values and elements examined.
     pub seen: usize,
     pub bytes: usize,
@@ -325,7 +325,7 @@ pub fn huge_page_bytes() -> u64 {
 /// Returns the address range of the mapping that holds mimalloc's first blocks. Call it before `madvise` splits the
 /// mapping.
 pub(super) fn first_arena() -> Option<Range<usize>> {
-    let maps = std::fs::read_to_string("/proc/self/maps").ok().filter(|_| !FROM_SYSTEM)?;
+    let maps = std::fs::read_to_string("/proc/self/maps").ok().filter(|_| !USE_SYSTEM_ALLOCATOR)?;
     let addresses = |line: &str| {
         let (start, end) = line.split(' ').next()?.split_once('-')?;
         Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
@@ -340,7 +340,7 @@ pub(super) fn reserve_arena(bytes: usize) -> Option<Range<usize>> {
     let (mut arena, mut reserved) = (std::ptr::null_mut(), 0);
     // SAFETY: both calls write to a live local, and the second receives the arena that the first created.
     let start = unsafe {
-        if FROM_SYSTEM || mi_reserve_os_memory_ex(bytes, true, false, false, &mut arena) != 0 {
+        if USE_SYSTEM_ALLOCATOR || mi_reserve_os_memory_ex(bytes, true, false, false, &mut arena) != 0 {
             return None;
         }
         mi_arena_area(arena, &mut reserved).addr()
@@ -388,7 +388,7 @@ pub mod tests {
     }
 
     #[test]
-    fn classes_are_those_of_mimalloc() {
+    fn size_classes_match_mimalloc() {
         for bytes in 0..=100_000 {
             assert_eq!(good_size(bytes), mi_good_size(bytes), "{bytes}");
         }
@@ -411,7 +411,7 @@ pub mod tests {
                     looked_at
                 };
                 assert!(aligned);
-                if is_plain(layout) {
+                if has_default_alignment(layout) {
                     assert_eq!(usable, good_size(size), "{size} {align}");
                 }
             }

@@ -141,18 +141,18 @@ pub fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Re
 
 /// A guard that disables transparent huge pages for the page faults of this process. Finding and clearing a huge page
 /// can take 10 ms on a virtual machine or with fragmented memory. Only one guard may exist at a time.
-pub struct SmallPages(());
+pub struct SmallPagesGuard(());
 
-impl SmallPages {
+impl SmallPagesGuard {
     /// Returns `None` if huge pages are already off, or a sandbox forbids the change.
-    pub fn begin() -> Option<SmallPages> {
+    pub fn begin() -> Option<SmallPagesGuard> {
         // SAFETY: this option takes no pointer.
         let is_thp_enabled = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) } == 0;
-        if is_thp_enabled && disable_huge_pages(true) { Some(SmallPages(())) } else { None }
+        if is_thp_enabled && disable_huge_pages(true) { Some(SmallPagesGuard(())) } else { None }
     }
 }
 
-impl Drop for SmallPages {
+impl Drop for SmallPagesGuard {
     fn drop(&mut self) {
         disable_huge_pages(false);
     }

@@ -141,7 +141,7 @@ impl Cluster {
         if self.myself().is_replica() {
             info!("Stopping replication and turning myself into an empty primary");
             self.change_role(Role::Primary);
-            self.table[MYSELF].shard = NodeId::random(&mut self.dice);
+            self.table[MYSELF].shard = NodeId::random(&mut self.rng);
             self.open_slots.clear();
         }
     }
@@ -207,12 +207,12 @@ impl Cluster {
         self.change_role(Role::Primary);
         let others: Vec<Key> = self.table.iter().skip(1).map(|(key, _)| key).collect();
         others.into_iter().for_each(|key| self.remove_node(key));
-        let id = if is_hard { NodeId::random(&mut self.dice) } else { self.myself().id };
+        let id = if is_hard { NodeId::random(&mut self.rng) } else { self.myself().id };
         let old = &self.table[MYSELF];
         let mut myself = Node::new(id, Role::Primary, old.address.clone(), self.now());
         myself.set_profile(old.profile());
         (myself.shard, myself.offset, myself.no_failover) =
-            (NodeId::random(&mut self.dice), old.offset, old.no_failover);
+            (NodeId::random(&mut self.rng), old.offset, old.no_failover);
         if is_hard {
             (self.current_epoch, self.voter) = Default::default();
         } else {

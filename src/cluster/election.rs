@@ -201,7 +201,7 @@ impl Cluster {
         // Replicas also get the request, so that they learn that the epoch is taken.
         self.send_vote_request(&self.table.peers());
         let pause_ms = RETRY_MS << number.min(MAX_DOUBLINGS);
-        let jitter_ms = self.dice.below(pause_ms as usize) as u64;
+        let jitter_ms = self.rng.below(pause_ms as usize) as u64;
         let retry_ms = self.now() + pause_ms + jitter_ms;
         let expires_ms = retry_ms + (2 * self.node_timeout()).max(MIN_ATTEMPT_MS);
         self.clock.is_due(expires_ms);

@@ -77,7 +77,7 @@ impl Cluster {
     /// Sends a full PING, if the node has an established link.
     pub(super) fn ping(&mut self, key: Key, mut about: Vec<Key>) {
         let Some(link) = self.begin_ping(key) else { return };
-        let start = self.dice.below(self.table.len()) as Key;
+        let start = self.rng.below(self.table.len()) as Key;
         about.extend(some_of(self.table.suspected(), start));
         about.extend(self.myself().primary().filter(|primary| !self.table[*primary].is_healthy()));
         self.send_heartbeat(link, kind::PING, about);
@@ -93,9 +93,9 @@ impl Cluster {
 
     /// Exchanges full heartbeats with one random node.
     pub(super) fn gossip_round(&mut self) {
-        let Some(peer) = self.table.rotated(&mut self.dice).find(|key| self.table[*key].is_linked()) else { return };
-        let start = self.dice.below(self.table.len()) as Key;
-        let about = self.table.rotated(&mut self.dice).take(1).chain(some_of(self.table.failed(), start)).collect();
+        let Some(peer) = self.table.rotated(&mut self.rng).find(|key| self.table[*key].is_linked()) else { return };
+        let start = self.rng.below(self.table.len()) as Key;
+        let about = self.table.rotated(&mut self.rng).take(1).chain(some_of(self.table.failed(), start)).collect();
         self.ping(peer, about);
     }
 
@@ -164,7 +164,7 @@ impl Cluster {
         let is_greeting = peer.is_some_and(|key| self.table[key].outgoing == Some(id) && !self.table[key].is_linked());
         if !is_basalt && !is_greeting {
             let linked =
-                self.table.rotated(&mut self.dice).filter(|key| self.table[*key].is_linked() && Some(*key) != peer);
+                self.table.rotated(&mut self.rng).filter(|key| self.table[*key].is_linked() && Some(*key) != peer);
             about.extend(linked.take(MIN_SAMPLE.max(self.table.len() / 10)));
             about.extend(self.table.suspected().iter().chain(self.table.failed()));
         }

@@ -26,7 +26,7 @@ impl Cluster {
         if handshakes().count() >= MAX_HANDSHAKES {
             return None;
         }
-        let key = self.table.add(Node::new(NodeId::random(&mut self.dice), Role::Handshake, address, self.now()))?;
+        let key = self.table.add(Node::new(NodeId::random(&mut self.rng), Role::Handshake, address, self.now()))?;
         self.table[key].met_as = name;
         self.redial(key);
         Some(key)

@@ -41,7 +41,7 @@ use std::mem::take;
 use tracing::info;
 
 use crate::config::{Config, PrimaryAddress};
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 pub use interface::*;
 use node::{Node, NodeId, OpenSlots, Profile, Role};
 use table::{Key, MYSELF, Table};
@@ -94,7 +94,7 @@ pub struct Cluster {
     revision: u32,
     news: News,
     clock: Clock,
-    dice: Dice,
+    rng: Rng,
     is_unsaved: bool,
     has_topology_changed: bool,
     actions: Vec<Action>,
@@ -134,9 +134,9 @@ impl Cluster {
     /// Creates the state machine from `saved`, the text of nodes.conf, or explains why that text is invalid. `seed`
     /// must be random, because a new node's ID is derived from it.
     pub fn new(config: &Config, saved: Option<&str>, seed: u64, now_ms: u64) -> Result<Cluster, String> {
-        let mut dice = Dice::new(seed);
-        let mut myself = Node::new(NodeId::random(&mut dice), Role::Primary, Address::default(), now_ms);
-        myself.shard = NodeId::random(&mut dice);
+        let mut rng = Rng::new(seed);
+        let mut myself = Node::new(NodeId::random(&mut rng), Role::Primary, Address::default(), now_ms);
+        myself.shard = NodeId::random(&mut rng);
         let mut cluster = Cluster {
             config: config.clone(),
             table: Table::new(myself),
@@ -154,11 +154,11 @@ impl Cluster {
             replication: ReplicationState::default(),
             has_busy_script: false,
             has_chosen_primary: false,
-            incarnation: dice.roll() as u32,
+            incarnation: rng.next_u64() as u32,
             revision: 0,
             news: News::default(),
             clock: Clock { now_ms, started_ms: now_ms, round_ms: now_ms + ROUND_MS, wake_ms: now_ms },
-            dice,
+            rng,
             is_unsaved: true,
             has_topology_changed: true,
             actions: Vec::new(),

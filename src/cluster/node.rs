@@ -11,7 +11,7 @@ use super::ranges::Ranges;
 use super::table::Key;
 use super::wire::{Address, Dialect, Mark, flag};
 use crate::slots::CoreEndpoint;
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 /// The ID of a node or of a shard: 40 digits and lower-case letters.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -25,8 +25,8 @@ impl NodeId {
         id.0.iter().fold(true, |valid, byte| valid & (byte.is_ascii_digit() | byte.is_ascii_lowercase())).then_some(id)
     }
 
-    pub fn random(dice: &mut Dice) -> NodeId {
-        NodeId(std::array::from_fn(|_| b"0123456789abcdef"[dice.below(16)]))
+    pub fn random(rng: &mut Rng) -> NodeId {
+        NodeId(std::array::from_fn(|_| b"0123456789abcdef"[rng.below(16)]))
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -39,7 +39,7 @@ impl NodeId {
 
     /// Returns the ID under which clients see one of this node's per-shard endpoints. All nodes compute the same ID.
     pub fn of_core(self, core: usize) -> NodeId {
-        if core == 0 { self } else { NodeId::random(&mut Dice::new(self.digest() ^ core as u64)) }
+        if core == 0 { self } else { NodeId::random(&mut Rng::new(self.digest() ^ core as u64)) }
     }
 }
 

@@ -17,7 +17,7 @@ use super::limits::MAX_NODES;
 use super::node::{Health, Node, NodeId, Role};
 use super::ranges::Ranges;
 use crate::slots::SLOTS;
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 /// A node's index in the table. It may be reused after the node is removed.
 pub type Key = u16;
@@ -187,9 +187,9 @@ impl Table {
     }
 
     /// Iterates once over the other nodes, starting at a random position.
-    pub fn rotated(&self, dice: &mut Dice) -> impl Iterator<Item = Key> + use<'_> {
+    pub fn rotated(&self, rng: &mut Rng) -> impl Iterator<Item = Key> + use<'_> {
         let end = self.nodes.iter().next_back().map_or(1, |(key, _)| key + 1);
-        let start = 1 + dice.below(end.max(2) - 1);
+        let start = 1 + rng.below(end.max(2) - 1);
         (start..end).chain(1..start).filter(|key| self.nodes.contains(*key)).map(|key| key as Key)
     }
 

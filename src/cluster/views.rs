@@ -88,8 +88,8 @@ impl Cluster {
             client_ipv6: profile.client_ipv6,
             client_port: profile.client_port,
             client_tls_port: profile.client_tls_port,
-            cores: profile.cores,
-            cores_use_tls: self.cores_use_tls(node),
+            core_endpoints: profile.cores,
+            core_endpoints_use_tls: self.cores_use_tls(node),
         }
     }
 

@@ -30,20 +30,20 @@ use crate::types::stream::{Id, Stream};
 
 /// The reply to a client that timed out or is not allowed to block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AtTimeout {
+pub enum TimeoutReply {
     NullArray,
     Null,
     Int(i64),
     Pair(i64, i64),
 }
 
-impl AtTimeout {
+impl TimeoutReply {
     pub fn write(self, out: &mut Writer<'_>) {
         match self {
-            AtTimeout::NullArray => out.null_array(),
-            AtTimeout::Null => out.null(),
-            AtTimeout::Int(n) => out.int(n),
-            AtTimeout::Pair(first, second) => {
+            TimeoutReply::NullArray => out.null_array(),
+            TimeoutReply::Null => out.null(),
+            TimeoutReply::Int(n) => out.int(n),
+            TimeoutReply::Pair(first, second) => {
                 out.array(2);
                 out.int(first);
                 out.int(second);
@@ -55,7 +55,7 @@ impl AtTimeout {
 /// The condition that a key of the right type must meet to wake a waiter. It is evaluated on the key's shard, so it
 /// costs no round trip to the waiter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum News {
+pub enum WakeCondition {
     #[default]
     Anything,
     /// The stream has an entry after this ID.
@@ -65,26 +65,26 @@ pub enum News {
 }
 
 /// The view of a value against which a [`WakeCondition`] is evaluated.
-pub enum Seen<'a> {
+pub enum ValueView<'a> {
     Stream { stream: &'a Stream, last: Option<Id> },
     Other,
 }
 
-impl<'a> Seen<'a> {
-    pub fn of(value: ValueRef<'a>) -> Seen<'a> {
+impl<'a> ValueView<'a> {
+    pub fn of(value: ValueRef<'a>) -> ValueView<'a> {
         match value {
-            ValueRef::Object(Object::Stream(stream)) => Seen::Stream { stream, last: stream.log().last_live_id() },
-            ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_) => Seen::Other,
+            ValueRef::Object(Object::Stream(stream)) => ValueView::Stream { stream, last: stream.log().last_live_id() },
+            ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_) => ValueView::Other,
         }
     }
 }
 
-impl News {
-    pub fn is_in(&self, value: &Seen<'_>) -> bool {
+impl WakeCondition {
+    pub fn is_met_by(&self, value: &ValueView<'_>) -> bool {
         match (self, value) {
-            (News::Anything, _) | (_, Seen::Other) => true,
-            (News::After(id), Seen::Stream { last, .. }) => *last > Some(*id),
-            (News::ForGroup(name), Seen::Stream { stream, last }) => {
+            (WakeCondition::Anything, _) | (_, ValueView::Other) => true,
+            (WakeCondition::After(id), ValueView::Stream { last, .. }) => *last > Some(*id),
+            (WakeCondition::ForGroup(name), ValueView::Stream { stream, last }) => {
                 stream.group(name).is_none_or(|group| *last > Some(group.last_id))
             }
         }
@@ -99,31 +99,31 @@ pub struct Block {
     /// Values of other types do not end the wait.
     pub kind: Kind,
     /// The wake condition of each key. A key without an entry uses [`WakeCondition::Anything`].
-    pub news: Vec<News>,
+    pub wake_conditions: Vec<WakeCondition>,
     /// The deadline as Unix time in milliseconds, or `None` to wait forever.
     pub until_ms: Option<u64>,
-    pub at_timeout: AtTimeout,
+    pub timeout_reply: TimeoutReply,
     /// Index of the argument that names another key, which the command needs while it is served.
-    pub beside: Option<usize>,
+    pub extra_key: Option<usize>,
     /// Whether deleting a key or changing its type also ends the wait.
-    pub wakes_when_gone: bool,
+    pub wakes_on_delete: bool,
 }
 
 impl Block {
-    pub fn on(keys: Range<usize>, kind: Kind, until_ms: Option<u64>, at_timeout: AtTimeout) -> Block {
-        Block { keys, kind, news: Vec::new(), until_ms, at_timeout, beside: None, wakes_when_gone: false }
+    pub fn on(keys: Range<usize>, kind: Kind, until_ms: Option<u64>, at_timeout: TimeoutReply) -> Block {
+        Block { keys, kind, wake_conditions: Vec::new(), until_ms, timeout_reply: at_timeout, extra_key: None, wakes_on_delete: false }
     }
 
-    pub fn beside(self, argument: usize) -> Block {
-        Block { beside: Some(argument), ..self }
+    pub fn extra_key(self, argument: usize) -> Block {
+        Block { extra_key: Some(argument), ..self }
     }
 
-    pub fn with_news(self, news: Vec<News>) -> Block {
-        Block { news, ..self }
+    pub fn with_wake_conditions(self, news: Vec<WakeCondition>) -> Block {
+        Block { wake_conditions: news, ..self }
     }
 
-    pub fn waking_when_gone(self) -> Block {
-        Block { wakes_when_gone: true, ..self }
+    pub fn waking_on_delete(self) -> Block {
+        Block { wakes_on_delete: true, ..self }
     }
 }
 
@@ -131,17 +131,17 @@ impl Block {
 #[derive(Default)]
 pub struct Blocking {
     /// Index of the key argument that the handler is being called again for.
-    pub serves: Option<usize>,
+    pub ready_key: Option<usize>,
     /// Set by the handler when it found nothing and wants to block.
     pub block: Option<Block>,
     /// Set by the handler: the arguments for the next call, if they differ from the original ones.
-    pub again: Option<OwnedArgs>,
+    pub retry_args: Option<OwnedArgs>,
 }
 
 impl Ctx<'_> {
     /// Returns the key arguments to check: all of `keys`, or only the key that became ready.
     pub fn candidates(&self, keys: Range<usize>) -> Range<usize> {
-        match self.blocking.as_ref().and_then(|blocking| blocking.serves) {
+        match self.blocking.as_ref().and_then(|blocking| blocking.ready_key) {
             Some(key) => key..key + 1,
             None => keys,
         }
@@ -149,7 +149,7 @@ impl Ctx<'_> {
 
     /// Blocks the client until one of the keys holds a value of this kind. Where blocking is not allowed (MULTI,
     /// scripts), writes the timeout reply immediately.
-    pub fn block(&mut self, keys: Range<usize>, kind: Kind, until_ms: Option<u64>, at_timeout: AtTimeout) {
+    pub fn block(&mut self, keys: Range<usize>, kind: Kind, until_ms: Option<u64>, at_timeout: TimeoutReply) {
         self.block_for(Block::on(keys, kind, until_ms, at_timeout));
     }
 
@@ -157,7 +157,7 @@ impl Ctx<'_> {
     pub fn block_for(&mut self, block: Block) {
         match &mut self.blocking {
             Some(blocking) => blocking.block = Some(block),
-            None => block.at_timeout.write(&mut self.out),
+            None => block.timeout_reply.write(&mut self.out),
         }
     }
 }
@@ -167,7 +167,7 @@ impl Ctx<'_> {
     /// positions.
     pub fn call_again_with(&mut self, args: OwnedArgs) {
         if let Some(blocking) = &mut self.blocking {
-            blocking.again = Some(args);
+            blocking.retry_args = Some(args);
         }
     }
 }
@@ -176,7 +176,7 @@ const NEGATIVE: Error = Error::text("ERR timeout is negative");
 const OUT_OF_RANGE: Error = Error::text("ERR timeout is out of range");
 
 /// Parses a timeout in seconds, decimals allowed, into a deadline. A timeout of 0 means no deadline.
-pub fn until_of_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
+pub fn deadline_from_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     const NOT_A_FLOAT: Error = Error::text("ERR timeout is not a float or out of range");
     let Some(seconds) = parse_f64(arg) else {
         // Redis parses a long double. A value that is a valid long double but not a valid double is either far too
@@ -191,16 +191,16 @@ pub fn until_of_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     if ms >= i64::MAX as f64 {
         return Err(OUT_OF_RANGE);
     }
-    until(ms as i64, now_ms)
+    deadline_after(ms as i64, now_ms)
 }
 
 /// Parses a timeout in milliseconds into a deadline. A timeout of 0 means no deadline.
-pub fn until_of_millis(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
+pub fn deadline_from_millis(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     let ms = parse_i64(arg).ok_or(Error::text("ERR timeout is not an integer or out of range"))?;
-    until(ms, now_ms)
+    deadline_after(ms, now_ms)
 }
 
-fn until(ms: i64, now_ms: u64) -> Result<Option<u64>, Error> {
+fn deadline_after(ms: i64, now_ms: u64) -> Result<Option<u64>, Error> {
     match u64::try_from(ms) {
         Err(_) => Err(NEGATIVE),
         Ok(0) => Ok(None),
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn timeouts() {
-        let seconds = |text: &str| until_of_seconds(text.as_bytes(), 1000).map_err(|error| error.message().to_vec());
+        let seconds = |text: &str| deadline_from_seconds(text.as_bytes(), 1000).map_err(|error| error.message().to_vec());
         assert_eq!(seconds("0"), Ok(None));
         assert_eq!(seconds("1.5"), Ok(Some(2500)));
         assert_eq!(seconds("0.0001"), Ok(Some(1001)), "never rounded down to for ever");
@@ -228,7 +228,7 @@ mod tests {
         ] {
             assert_eq!(seconds(text), Err(format!("ERR timeout is {error}").into_bytes()), "{text}");
         }
-        let millis = |text: &str| until_of_millis(text.as_bytes(), 1000).map_err(|error| error.message().to_vec());
+        let millis = |text: &str| deadline_from_millis(text.as_bytes(), 1000).map_err(|error| error.message().to_vec());
         assert_eq!((millis("0"), millis("7")), (Ok(None), Ok(Some(1007))));
         assert_eq!(millis("1.5"), Err(b"ERR timeout is not an integer or out of range".to_vec()));
         assert_eq!(millis("-1"), Err(b"ERR timeout is negative".to_vec()));

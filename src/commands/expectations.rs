@@ -28,7 +28,7 @@ fn words(line: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn replies_are_those_of_redis() {
+fn replies_match_redis() {
     let mut wrong = Vec::new();
     for session in SESSIONS {
         let mut node = Node::new();
@@ -52,7 +52,7 @@ fn replies_are_those_of_redis() {
 
 #[test]
 #[ignore = "needs a Redis that may be emptied, at REDIS_ADDR"]
-fn recorded_replies_are_still_those_of_redis() {
+fn recorded_replies_match_a_live_redis() {
     let address = std::env::var("REDIS_ADDR").expect("REDIS_ADDR names a Redis");
     for session in SESSIONS {
         let mut redis = TcpStream::connect(&address).unwrap();

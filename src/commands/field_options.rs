@@ -7,7 +7,7 @@ use super::Error;
 use super::error::c_string;
 use super::options::{TimeForm, int, keyword};
 use crate::resp::Args;
-use crate::types::hash::MOST_EXPIRE_AT_MS;
+use crate::types::hash::MAX_EXPIRE_AT_MS;
 
 /// Per-field reply: the field does not exist.
 pub const NO_FIELD: i64 = -2;
@@ -77,7 +77,7 @@ pub fn field_time(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> 
     if amount < 0 {
         return Err(Error::text("ERR invalid expire time, must be >= 0"));
     }
-    let at_ms = form.at_ms(amount, now_ms).map(|at_ms| at_ms as u64).filter(|at_ms| *at_ms <= MOST_EXPIRE_AT_MS);
+    let at_ms = form.at_ms(amount, now_ms).map(|at_ms| at_ms as u64).filter(|at_ms| *at_ms <= MAX_EXPIRE_AT_MS);
     at_ms.ok_or_else(|| Error::invalid_expire(command))
 }
 
@@ -155,7 +155,7 @@ impl<'a> ExpireOptions<'a> {
 /// How HSETEX and SADDEX change the expiries of their fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
-    Unsaid,
+    Unspecified,
     Keep,
     At(u64),
 }
@@ -176,21 +176,21 @@ impl<'a> AddOptions<'a> {
     pub fn parse(args: &Args<'a>, family: &Family, now_ms: u64) -> Result<Self, Error> {
         let width = family.add_width;
         let mut options =
-            AddOptions { args: *args, must_exist: None, lifetime: Lifetime::Unsaid, first: 0, len: 0, width };
+            AddOptions { args: *args, must_exist: None, lifetime: Lifetime::Unspecified, first: 0, len: 0, width };
         let mut i = 2;
         while i < args.len() {
-            i += options.take(i, family, now_ms)?;
+            i += options.parse_option(i, family, now_ms)?;
         }
         if options.len > 0 && i == args.len() { Ok(options) } else { Err(Error::arity(family.add_command)) }
     }
 
     /// Parses the option at argument `i`. Returns the number of arguments it consumes.
-    fn take(&mut self, i: usize, family: &Family, now_ms: u64) -> Result<usize, Error> {
+    fn parse_option(&mut self, i: usize, family: &Family, now_ms: u64) -> Result<usize, Error> {
         let Family { keyword, add_command, if_all, if_none, .. } = *family;
         let args = self.args;
         let time = TimeForm::from_word(args.get(i));
         if time.is_some() || args.is(i, "keepttl") {
-            if self.lifetime != Lifetime::Unsaid {
+            if self.lifetime != Lifetime::Unspecified {
                 return Err(Error::text("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"));
             }
             self.lifetime = Lifetime::Keep;

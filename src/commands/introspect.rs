@@ -127,7 +127,7 @@ fn get_keys(commands: &Commands, args: &Args<'_>, detail: Detail, out: &mut Writ
     if command.keys.iter().all(|spec| spec.access.has(KeyAccess::NOT_KEY)) {
         return Err(Error::text("ERR The command has no key arguments"));
     }
-    if !command.takes(args.len()) {
+    if !command.accepts_arg_count(args.len()) {
         return Err(Error::text("ERR Invalid number of arguments specified for command"));
     }
     let found: Vec<(usize, KeyAccess)> = match keys::keys(command, args) {
@@ -418,7 +418,7 @@ mod tests {
 
     /// Repeating a name many times counts against the reply limit, even without its strings.
     #[test]
-    fn a_reply_without_room_ends() {
+    fn a_reply_stops_at_the_size_limit() {
         let commands = Commands::new();
         for subcommand in ["info", "docs"] {
             let names = std::iter::repeat_n("get", 10_000);
@@ -426,7 +426,7 @@ mod tests {
             let args = args.args();
             let (id, _) = commands.resolve(&args).expect("a command");
             let mut out = Out::default();
-            let outcome = execute(&commands, id, &args, &mut Writer::new(&mut out, Proto::Resp2).up_to(1000));
+            let outcome = execute(&commands, id, &args, &mut Writer::new(&mut out, Proto::Resp2).with_limit(1000));
             assert!(outcome.is_ok() && out.len() < 3000, "{subcommand}: {} bytes", out.len());
         }
     }

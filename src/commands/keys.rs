@@ -33,7 +33,7 @@ impl KeyRange {
     }
 
     /// Returns a range of consecutive keys, or `None` if `keys` is empty.
-    pub fn row(keys: std::ops::Range<usize>) -> Option<KeyRange> {
+    pub fn consecutive(keys: std::ops::Range<usize>) -> Option<KeyRange> {
         (!keys.is_empty()).then(|| KeyRange { first: keys.start, last: keys.end - 1, step: 1 })
     }
 
@@ -290,7 +290,7 @@ mod tests {
 
     /// A key, member or group may have the same name as an option.
     #[test]
-    fn keys_behind_options() {
+    fn keys_after_options() {
         for (line, keys) in [
             ("georadius k 0 0 1 m store d", vec!["1:RO access", "7:OW update"]),
             ("georadius k 0 0 1 m STOREDIST store STORE d", vec!["1:RO access", "9:OW update"]),

@@ -10,7 +10,7 @@
 //! `rename-command` only changes the name under which a command is found. Its id and full name stay the same.
 
 use super::error::{ERROR_TEXT_BYTES, c_string, clipped};
-use super::secrets::Shown;
+use super::secrets::RedactedArgs;
 use super::{Acl, Command, Error, Flags, Group, table};
 use crate::resp::Args;
 
@@ -43,7 +43,7 @@ impl std::fmt::Display for RenameError {
 impl std::error::Error for RenameError {}
 
 /// The commands available in Sentinel mode, as in Redis and Valkey.
-const OF_SENTINEL: [&str; 17] = [
+const SENTINEL_COMMANDS: [&str; 17] = [
     "acl",
     "auth",
     "client",
@@ -64,7 +64,7 @@ const OF_SENTINEL: [&str; 17] = [
 ];
 
 /// Subcommands of [`SENTINEL_COMMANDS`] that are unavailable in Sentinel mode.
-const NOT_OF_SENTINEL: [&str; 1] = ["client|no-touch"];
+const SENTINEL_EXCLUDED_SUBCOMMANDS: [&str; 1] = ["client|no-touch"];
 
 struct Entry {
     command: &'static Command,
@@ -110,21 +110,21 @@ impl Commands {
     }
 
     /// Returns the commands of a data node: all except SENTINEL.
-    pub fn of_node() -> Commands {
-        Commands::new().only(|command| command.group != Group::Sentinel)
+    pub fn for_node() -> Commands {
+        Commands::new().retain_names(|command| command.group != Group::Sentinel)
     }
 
     /// Returns the commands of a Sentinel.
-    pub fn of_sentinel() -> Commands {
-        let mut commands = Commands::new().only(|command| OF_SENTINEL.contains(&command.name));
+    pub fn for_sentinel() -> Commands {
+        let mut commands = Commands::new().retain_names(|command| SENTINEL_COMMANDS.contains(&command.name));
         for entry in &mut commands.entries {
-            entry.is_absent = NOT_OF_SENTINEL.contains(&&*entry.full_name);
+            entry.is_absent = SENTINEL_EXCLUDED_SUBCOMMANDS.contains(&&*entry.full_name);
         }
         commands
     }
 
     /// Removes the names of the commands that `has_name` rejects. All ids stay valid.
-    fn only(mut self, has_name: impl Fn(&Command) -> bool) -> Commands {
+    fn retain_names(mut self, has_name: impl Fn(&Command) -> bool) -> Commands {
         self.names.retain(|(_, id)| has_name(self.entries[id.index()].command));
         self.index = NameIndex::new(&self.names);
         self
@@ -152,7 +152,7 @@ impl Commands {
     /// [`Commands::find_full`].
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<CommandId> {
-        match Folded::new(name) {
+        match FoldedName::new(name) {
             Some(folded) => self.index.find(folded),
             None => self.names.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, id)| *id),
         }
@@ -205,7 +205,7 @@ impl Commands {
     #[inline]
     pub fn check(&self, id: CommandId, args: &Args<'_>) -> Result<(CommandId, &'static Command), Error> {
         let command = self.get(id);
-        if command.takes(args.len()) { Ok((id, command)) } else { Err(Error::arity(self.full_name(id))) }
+        if command.accepts_arg_count(args.len()) { Ok((id, command)) } else { Err(Error::arity(self.full_name(id))) }
     }
 
     /// Like [`Commands::resolve`], but does not check the argument count. A container without arguments resolves to
@@ -224,7 +224,7 @@ impl Commands {
     #[cold]
     fn unknown(&self, args: &Args<'_>) -> Error {
         match self.find(args.get(0)) {
-            None => unknown_command(&Shown::of(Self::original(args.get(0), args.opt(1)), args)),
+            None => unknown_command(&RedactedArgs::of(Self::original(args.get(0), args.opt(1)), args)),
             Some(_) => unknown_subcommand(args),
         }
     }
@@ -275,7 +275,7 @@ impl Commands {
     }
 }
 
-fn unknown_command(args: &Shown<'_>) -> Error {
+fn unknown_command(args: &RedactedArgs<'_>) -> Error {
     let mut shown: Vec<u8> = Vec::new();
     for arg in args.iter_from(1) {
         if shown.len() >= ERROR_TEXT_BYTES {
@@ -300,18 +300,18 @@ fn unknown_subcommand(args: &Args<'_>) -> Error {
 /// A lower-case name of 1 to 16 bytes, stored as its first bytes, its last bytes and its length. The two parts may
 /// overlap.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Folded {
+struct FoldedName {
     head: u64,
     tail: u64,
     len: u32,
 }
 
-impl Folded {
+impl FoldedName {
     const MAX_BYTES: usize = 16;
 
     #[inline]
-    fn new(name: &[u8]) -> Option<Folded> {
-        if name.len() > Folded::MAX_BYTES {
+    fn new(name: &[u8]) -> Option<FoldedName> {
+        if name.len() > FoldedName::MAX_BYTES {
             return None;
         }
         let (head, tail) = if let (Some(head), Some(tail)) = (name.first_chunk::<8>(), name.last_chunk::<8>()) {
@@ -322,7 +322,7 @@ impl Folded {
             let (first, last) = (name.first()?, name.last()?);
             (u64::from_le_bytes([*first, name[name.len() / 2], 0, 0, 0, 0, 0, 0]), *last as u64)
         };
-        Some(Folded { head: lower_case(head), tail: lower_case(tail), len: name.len() as u32 })
+        Some(FoldedName { head: lower_case(head), tail: lower_case(tail), len: name.len() as u32 })
     }
 
     #[inline]
@@ -345,7 +345,7 @@ fn lower_case(bytes: u64) -> u64 {
 
 #[derive(Clone, Copy)]
 struct Slot {
-    name: Folded,
+    name: FoldedName,
     id: CommandId,
 }
 
@@ -360,7 +360,7 @@ impl NameIndex {
         let size = (names.len() * 4).next_power_of_two().max(4);
         let mut index = NameIndex { slots: vec![None; size].into(), shift: 64 - size.trailing_zeros() };
         for (name, id) in names {
-            if let Some(name) = Folded::new(name) {
+            if let Some(name) = FoldedName::new(name) {
                 index.insert(Slot { name, id: *id });
             }
         }
@@ -376,7 +376,7 @@ impl NameIndex {
     }
 
     #[inline]
-    fn find(&self, name: Folded) -> Option<CommandId> {
+    fn find(&self, name: FoldedName) -> Option<CommandId> {
         let mut at = (name.hash() >> self.shift) as usize;
         while let Some(slot) = self.slots[at] {
             if slot.name == name {
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_not_found() {
+    fn unknown_names_are_not_found() {
         let commands = Commands::new();
         for name in [
             "",
@@ -484,7 +484,7 @@ mod tests {
 
     #[test]
     fn a_sentinel_has_some_commands_only() {
-        let commands = Commands::of_sentinel();
+        let commands = Commands::for_sentinel();
         assert!(commands.find(b"get").is_none() && commands.find(b"sentinel").is_some());
         let client = commands.find(b"client").unwrap();
         let has = |name: &str| commands.subcommands(client).any(|id| commands.get(id).name == name);

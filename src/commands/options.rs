@@ -122,7 +122,7 @@ impl TimeArg<'_> {
 /// The expiry option of SET and GETEX.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime<'a> {
-    Unsaid,
+    Unspecified,
     /// KEEPTTL
     Keep,
     /// PERSIST
@@ -136,7 +136,7 @@ impl<'a> Lifetime<'a> {
     pub fn take_time(&mut self, args: &Args<'a>, i: usize) -> bool {
         let (Some(form), Some(amount)) = (TimeForm::from_word(args.get(i)), args.opt(i + 1)) else { return false };
         let agrees = match self {
-            Lifetime::Unsaid => true,
+            Lifetime::Unspecified => true,
             Lifetime::At(earlier) => earlier.form == form,
             Lifetime::Keep | Lifetime::Persist => false,
         };
@@ -148,7 +148,7 @@ impl<'a> Lifetime<'a> {
 
     /// Accepts KEEPTTL or PERSIST if no other expiry option came before.
     pub fn take_word(&mut self, word: Lifetime<'a>) -> bool {
-        let agrees = *self == Lifetime::Unsaid || *self == word;
+        let agrees = *self == Lifetime::Unspecified || *self == word;
         if agrees {
             *self = word;
         }
@@ -158,7 +158,7 @@ impl<'a> Lifetime<'a> {
     /// Returns the expiry to apply to the key being set.
     pub fn expiry(self, now_ms: u64, command: &str) -> Result<Expiry, Error> {
         match self {
-            Lifetime::Unsaid | Lifetime::Persist => Ok(Expiry::None),
+            Lifetime::Unspecified | Lifetime::Persist => Ok(Expiry::None),
             Lifetime::Keep => Ok(Expiry::Keep),
             Lifetime::At(time) => time.at_ms(now_ms, command).map(Expiry::AtMs),
         }

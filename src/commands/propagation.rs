@@ -13,7 +13,7 @@ use super::Ctx;
 use crate::resp::write_command;
 
 /// A buffer that has grown beyond this size is freed instead of reused.
-const KEEP_BYTES: usize = 256 * 1024;
+const MAX_RETAINED_BYTES: usize = 256 * 1024;
 
 /// Elements per command in [`Ctx::propagate_in_chunks`], unless the head is long.
 const CHUNK_ELEMENTS: usize = 1024;
@@ -32,7 +32,7 @@ pub enum Propagated {
     #[default]
     Verbatim,
     /// The rewritten commands in [`Propagation::commands`].
-    Instead,
+    Rewritten,
     /// The command is not logged.
     Nothing,
 }
@@ -55,15 +55,15 @@ impl Propagation {
         }
         self.form = Propagated::Verbatim;
         if self.count > 0 {
-            self.forget();
+            self.clear();
         }
         Some(self)
     }
 
-    fn forget(&mut self) {
+    fn clear(&mut self) {
         self.count = 0;
         self.commands.clear();
-        if self.commands.capacity() > KEEP_BYTES {
+        if self.commands.capacity() > MAX_RETAINED_BYTES {
             self.commands = Vec::new();
         }
     }
@@ -82,29 +82,29 @@ impl Propagation {
     }
 
     pub(super) fn push(&mut self, args: &[&[u8]]) {
-        self.form = Propagated::Instead;
+        self.form = Propagated::Rewritten;
         self.count += 1;
         write_command(&mut self.commands, args.len(), args.iter().copied());
     }
 
     /// Appends a command of `count` arguments from an iterator.
     pub(super) fn push_all<'a>(&mut self, count: usize, args: impl Iterator<Item = &'a [u8]>) {
-        self.form = Propagated::Instead;
+        self.form = Propagated::Rewritten;
         self.count += 1;
         write_command(&mut self.commands, count, args);
     }
 
     fn push_with_number(&mut self, args: &[&[u8]], number: u64) {
-        self.form = Propagated::Instead;
+        self.form = Propagated::Rewritten;
         self.count += 1;
         let mut digits = itoa::Buffer::new();
         let words = args.iter().copied().chain([digits.format(number).as_bytes()]);
         write_command(&mut self.commands, args.len() + 1, words);
     }
 
-    pub(super) fn nothing(&mut self) {
+    pub(super) fn suppress(&mut self) {
         self.form = Propagated::Nothing;
-        self.forget();
+        self.clear();
     }
 }
 
@@ -147,7 +147,7 @@ impl Ctx<'_> {
     #[inline]
     pub fn propagate_nothing(&mut self) {
         if let Some(propagation) = &mut self.propagation {
-            propagation.nothing();
+            propagation.suppress();
         }
     }
 }

@@ -7,27 +7,27 @@
 //!
 //! [`POOL_BYTES`]: crate::resp::POOL_BYTES
 
-use crate::keyspace::Dice;
-use crate::resp::{Draws, Pool, Writer};
+use crate::keyspace::Rng;
+use crate::resp::{RandomDraws, Pool, Writer};
 
 /// Reply bytes that are written eagerly: about 60,000 short elements.
-const AT_ONCE_BYTES: usize = 1024 * 1024;
+const EAGER_BYTES: usize = 1024 * 1024;
 
 /// Writes `count` elements of a non-empty collection, or as many as the reply limit allows. The caller has written the
 /// array header. `draw` writes one random element. `fill` adds elements to the pool until all are added or it is full.
 pub fn write_repeated(
     out: &mut Writer<'_>,
     count: u64,
-    mut dice: Dice,
-    mut draw: impl FnMut(&mut Writer<'_>, &mut Dice),
+    mut rng: Rng,
+    mut draw: impl FnMut(&mut Writer<'_>, &mut Rng),
     fill: impl FnOnce(&mut Pool),
 ) {
     let (start, mut left) = (out.mark(), count);
-    while left > 0 && out.mark() - start < AT_ONCE_BYTES {
+    while left > 0 && out.mark() - start < EAGER_BYTES {
         if out.room().is_none() {
             return;
         }
-        draw(out, &mut dice);
+        draw(out, &mut rng);
         left -= 1;
     }
     if left == 0 {
@@ -39,13 +39,13 @@ pub fn write_repeated(
         if pool.is_full() {
             pool = Pool::new(out.proto());
             while !pool.is_full() {
-                pool.add(|out| draw(out, &mut dice));
+                pool.add(|out| draw(out, &mut rng));
             }
         }
-        out.draws(Draws::new(pool, left - 1, Dice::new(dice.roll())));
+        out.draws(RandomDraws::new(pool, left - 1, Rng::new(rng.next_u64())));
     }
     // When several replies share a buffer, an attachment belongs to the reply whose bytes follow it.
-    draw(out, &mut dice);
+    draw(out, &mut rng);
 }
 
 #[cfg(test)]
@@ -53,11 +53,11 @@ mod tests {
     use std::collections::HashSet;
 
     use crate::commands::testing::Node;
-    use crate::keyspace::Dice;
+    use crate::keyspace::Rng;
     use crate::resp::{Out, POOL_BYTES, Proto, Writer};
 
     /// The memory bound for a reply: the eager part, the pool, one piece, and the overshoot of each limit.
-    const MOST_HELD: usize = super::AT_ONCE_BYTES + 2 * POOL_BYTES;
+    const MAX_HELD_BYTES: usize = super::EAGER_BYTES + 2 * POOL_BYTES;
 
     /// Returns a node with one collection of each type, with members `m0`, `m1` and so on.
     fn node(len: usize) -> Node {
@@ -85,14 +85,14 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_as_long_as_was_asked_for() {
+    fn a_reply_has_the_requested_length() {
         // Packed collections, tables that fit in a pool, and a table that does not.
         for (len, least_seen) in [(3, 3), (1000, 1000), (100_000, 60_000)] {
             let mut node = node(len);
             for command in ["srandmember s", "hrandfield h", "zrandmember z"] {
                 for count in [1, 1000, 300_000] {
                     let out = ask(&mut node, &format!("{command} -{count}"));
-                    assert!(out.len() < MOST_HELD, "{command} holds {} bytes for {count} elements", out.len());
+                    assert!(out.len() < MAX_HELD_BYTES, "{command} holds {} bytes for {count} elements", out.len());
                     let text = String::from_utf8(out.to_vec()).expect("text");
                     let mut lines = text.lines();
                     assert_eq!(lines.next(), Some(format!("*{count}").as_str()));
@@ -136,15 +136,15 @@ mod tests {
 
     /// A reply over the limit stops growing, so its length alone never ends the loop.
     #[test]
-    fn a_reply_without_room_ends() {
+    fn a_reply_stops_at_the_size_limit() {
         let mut out = Out::default();
-        let mut writer = Writer::new(&mut out, Proto::Resp2).up_to(1000);
-        super::write_repeated(&mut writer, u64::MAX, Dice::new(1), |out, _| out.bulk(b"m"), |_| panic!("a pool"));
+        let mut writer = Writer::new(&mut out, Proto::Resp2).with_limit(1000);
+        super::write_repeated(&mut writer, u64::MAX, Rng::new(1), |out, _| out.bulk(b"m"), |_| panic!("a pool"));
         assert!(writer.room().is_none() && out.len() < 1010, "{} bytes", out.len());
     }
 
     #[test]
-    fn what_no_memory_holds_is_made_later() {
+    fn a_huge_reply_is_generated_lazily() {
         let mut node = node(1000);
         for (command, header) in [
             ("srandmember s -9223372036854775807", "*9223372036854775807\r\n"),
@@ -154,7 +154,7 @@ mod tests {
             ("zrandmember z -4611686018427387903 withscores", "*9223372036854775806\r\n"),
         ] {
             let out = ask(&mut node, command);
-            assert!(out.buf.starts_with(header.as_bytes()) && out.len() < MOST_HELD, "{command}");
+            assert!(out.buf.starts_with(header.as_bytes()) && out.len() < MAX_HELD_BYTES, "{command}");
             assert!(out.attached.len() == 1 && out.attached[0].1.has_more());
         }
     }

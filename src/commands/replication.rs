@@ -93,14 +93,14 @@ const MAX_VERSION_BYTES: usize = 64;
 
 /// The reply to REPLCONF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answered {
+pub enum ReplconfReply {
     Ok,
     /// No reply. Used for ACK and GETACK, which belong on replication links only.
     Nothing,
 }
 
 /// Applies the options of REPLCONF to `capabilities`. As in Redis, options before an error stay applied.
-pub fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Result<Answered, Error> {
+pub fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Result<ReplconfReply, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::Syntax);
     }
@@ -127,13 +127,13 @@ pub fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Resu
             check_filter(value)?;
             capabilities.filtered = true;
         } else if args.is(i, "ack") || args.is(i, "getack") {
-            return Ok(Answered::Nothing);
+            return Ok(ReplconfReply::Nothing);
         } else {
             let option = c_string(args.get(i));
             return Err(Error::concat(&[b"ERR Unrecognized REPLCONF option: ", option]));
         }
     }
-    Ok(Answered::Ok)
+    Ok(ReplconfReply::Ok)
 }
 
 /// Validates the filters, which name the content to include. Only `functions` is supported.
@@ -202,18 +202,18 @@ mod tests {
 
     /// The expected replies come from redis-server 7.0.15.
     #[test]
-    fn replconf_says_what_the_connection_is() {
+    fn replconf_records_replica_capabilities() {
         let mut capabilities = ReplicaCapabilities::default();
         let mut said = |line: &str| text(replconf(&mut capabilities, &words(line).args()));
-        assert_eq!(said("replconf"), Ok(Answered::Ok));
-        assert_eq!(said("replconf listening-port 6380 IP-Address 10.0.0.9"), Ok(Answered::Ok));
-        assert_eq!(said("replconf capa eof capa psync2 capa later capa basalt-frames version 8.1.0"), Ok(Answered::Ok));
-        assert_eq!(said("replconf rdb-only 1"), Ok(Answered::Ok));
+        assert_eq!(said("replconf"), Ok(ReplconfReply::Ok));
+        assert_eq!(said("replconf listening-port 6380 IP-Address 10.0.0.9"), Ok(ReplconfReply::Ok));
+        assert_eq!(said("replconf capa eof capa psync2 capa later capa basalt-frames version 8.1.0"), Ok(ReplconfReply::Ok));
+        assert_eq!(said("replconf rdb-only 1"), Ok(ReplconfReply::Ok));
         let unsupported = "ERR Unsupported rdb-filter-only option: x".to_owned();
         assert_eq!(said("replconf rdb-filter-only x"), Err(unsupported));
-        assert_eq!(said("replconf rdb-filter-only functions"), Ok(Answered::Ok));
-        assert_eq!(said("replconf ack 5"), Ok(Answered::Nothing));
-        assert_eq!(said("replconf getack *"), Ok(Answered::Nothing));
+        assert_eq!(said("replconf rdb-filter-only functions"), Ok(ReplconfReply::Ok));
+        assert_eq!(said("replconf ack 5"), Ok(ReplconfReply::Nothing));
+        assert_eq!(said("replconf getack *"), Ok(ReplconfReply::Nothing));
         assert_eq!(said("replconf capa"), Err("ERR syntax error".to_owned()));
         assert_eq!(said("replconf a b"), Err("ERR Unrecognized REPLCONF option: a".to_owned()));
         assert_eq!(said("replconf listening-port x"), Err("ERR value is not an integer or out of range".to_owned()));

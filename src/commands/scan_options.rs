@@ -19,7 +19,7 @@ pub fn cursor(args: &Args<'_>) -> Result<u64, Error> {
 
 /// The data that accompanies an element's name. Each command has its own option to omit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beside {
+pub enum ScanPayload {
     Nothing,
     /// HSCAN: NOVALUES.
     Value,
@@ -38,14 +38,14 @@ pub struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    pub fn parse(args: &Args<'a>, beside: Beside) -> Result<ScanOptions<'a>, Error> {
+    pub fn parse(args: &Args<'a>, beside: ScanPayload) -> Result<ScanOptions<'a>, Error> {
         let mut options = ScanOptions { count: DEFAULT_COUNT, names_only: false, pattern: None };
         let mut at = 3;
         while at < args.len() {
             if args.is(at, "novalues") || args.is(at, "noscores") {
                 match beside {
-                    Beside::Value if args.is(at, "novalues") => {}
-                    Beside::Score if args.is(at, "noscores") => {}
+                    ScanPayload::Value if args.is(at, "novalues") => {}
+                    ScanPayload::Score if args.is(at, "noscores") => {}
                     _ if args.is(at, "novalues") => {
                         return Err(Error::text("ERR NOVALUES option can only be used in HSCAN"));
                     }
@@ -70,20 +70,20 @@ impl<'a> ScanOptions<'a> {
 
     /// Returns whether `name` matches the pattern.
     #[inline]
-    pub fn wants(&self, name: &[u8]) -> bool {
+    pub fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, name, glob::Case::Sensitive))
     }
 }
 
 /// Collects the elements of a reply.
-pub struct Found<'a> {
+pub struct ScanResults<'a> {
     bytes: &'a mut Vec<u8>,
     count: usize,
     /// The space left for the reply. The first element that exceeds it is still added; later ones are dropped.
     max_bytes: usize,
 }
 
-impl Found<'_> {
+impl ScanResults<'_> {
     /// Adds a member, field, value or score to the reply.
     #[inline]
     pub fn push(&mut self, text: &[u8]) {
@@ -100,9 +100,9 @@ impl Found<'_> {
 }
 
 /// Replies with the cursor that `step` returns and the elements that it pushed.
-pub fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut Found<'_>) -> u64) {
+pub fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut ScanResults<'_>) -> u64) {
     with_scratch(|bytes| {
-        let mut found = Found { bytes, count: 0, max_bytes: out.room().unwrap_or(0) };
+        let mut found = ScanResults { bytes, count: 0, max_bytes: out.room().unwrap_or(0) };
         let next = step(&mut found);
         out.array(2);
         out.bulk(itoa::Buffer::new().format(next).as_bytes());
@@ -112,7 +112,7 @@ pub fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut Found<'_>) -> u64) {
 }
 
 /// Replies with cursor 0 and no elements.
-pub fn reply_nothing(out: &mut Writer<'_>) {
+pub fn reply_empty(out: &mut Writer<'_>) {
     reply(out, |_| 0);
 }
 
@@ -126,20 +126,20 @@ mod tests {
     }
 
     fn refusal(line: &str) -> String {
-        ScanOptions::parse(&owned(line).args(), Beside::Nothing).expect_err(line).to_string()
+        ScanOptions::parse(&owned(line).args(), ScanPayload::Nothing).expect_err(line).to_string()
     }
 
     #[test]
     fn options() {
         let args = owned("hscan k 5 MATCH a* count 3 novalues match b*");
         assert_eq!(cursor(&args.args()), Ok(5));
-        let options = ScanOptions::parse(&args.args(), Beside::Value).expect("sound");
+        let options = ScanOptions::parse(&args.args(), ScanPayload::Value).expect("sound");
         assert_eq!((options.count, options.names_only), (3, true));
-        assert!(options.wants(b"bc") && !options.wants(b"ab"));
+        assert!(options.matches(b"bc") && !options.matches(b"ab"));
         let none = owned("sscan k 0");
-        let options = ScanOptions::parse(&none.args(), Beside::Nothing).expect("sound");
+        let options = ScanOptions::parse(&none.args(), ScanPayload::Nothing).expect("sound");
         assert_eq!((options.count, options.names_only), (10, false));
-        assert!(options.wants(b"") && options.wants(b"x"));
+        assert!(options.matches(b"") && options.matches(b"x"));
     }
 
     #[test]
@@ -163,15 +163,15 @@ mod tests {
                 found.push(b"");
                 7
             });
-            reply_nothing(out);
+            reply_empty(out);
         });
         assert_eq!(text, "*2\r\n$1\r\n7\r\n*2\r\n$3\r\nabc\r\n$0\r\n\r\n*2\r\n$1\r\n0\r\n*0\r\n");
     }
 
     #[test]
-    fn a_reply_takes_no_more_than_it_has_room_for() {
+    fn a_reply_stays_within_the_size_limit() {
         let mut out = Out::default();
-        let mut writer = Writer::new(&mut out, Proto::Resp2).up_to(1000);
+        let mut writer = Writer::new(&mut out, Proto::Resp2).with_limit(1000);
         reply(&mut writer, |found| {
             (0..10_000).for_each(|_| found.push(b"abc"));
             assert!(found.bytes.len() < 1010, "{} bytes", found.bytes.len());

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 /// A buffer that has grown beyond this size is freed instead of reused.
-const KEEP_BYTES: usize = 64 * 1024;
+const MAX_RETAINED_BYTES: usize = 64 * 1024;
 
 thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -15,7 +15,7 @@ pub fn with_scratch<R>(work: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let mut buffer = SCRATCH.take();
     buffer.clear();
     let result = work(&mut buffer);
-    if buffer.capacity() <= KEEP_BYTES {
+    if buffer.capacity() <= MAX_RETAINED_BYTES {
         SCRATCH.set(buffer);
     }
     result

@@ -14,26 +14,26 @@ use crate::resp::Args;
 pub const REDACTED: &[u8] = b"(redacted)";
 
 /// The arguments of a command, with secrets replaced by [`REDACTED`].
-pub struct Shown<'a> {
+pub struct RedactedArgs<'a> {
     args: Args<'a>,
     /// Indices of the secret arguments, in ascending order.
     secret: Vec<usize>,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> RedactedArgs<'a> {
     /// Redacts `args`. `command` is `None` if the command is unknown under any name.
-    pub fn of(command: Option<&Command>, args: &Args<'a>) -> Shown<'a> {
+    pub fn of(command: Option<&Command>, args: &Args<'a>) -> RedactedArgs<'a> {
         let secret = match command.map(|command| (&command.handler, command.name)) {
             Some((Handler::Server(Server::Auth), _)) => (1..args.len()).collect(),
-            Some((Handler::Server(Server::Hello), _)) => of_hello(args),
+            Some((Handler::Server(Server::Hello), _)) => hello_secrets(args),
             Some((Handler::Server(Server::Migrate), _)) => migrate::secrets(args),
-            Some((Handler::Server(Server::Config), "set")) => of_config_set(args),
+            Some((Handler::Server(Server::Config), "set")) => config_set_secrets(args),
             Some((Handler::Server(Server::Acl), "setuser" | "getuser" | "deluser")) => (2..args.len()).collect(),
             // The command under test may contain a password.
             Some((Handler::Server(Server::Acl), "dryrun")) => (4..args.len()).collect(),
             _ => Vec::new(),
         };
-        Shown { args: *args, secret }
+        RedactedArgs { args: *args, secret }
     }
 
     #[allow(clippy::len_without_is_empty)] // a command has at least its name
@@ -52,7 +52,7 @@ impl<'a> Shown<'a> {
 
 /// Returns the secret arguments of HELLO. It parses the options as HELLO does, because a client may be named `auth`.
 /// Everything from an unknown option on may be a password.
-fn of_hello(args: &Args<'_>) -> Vec<usize> {
+fn hello_secrets(args: &Args<'_>) -> Vec<usize> {
     let mut secret = Vec::new();
     let mut at = 2;
     while at < args.len() {
@@ -70,7 +70,7 @@ fn of_hello(args: &Args<'_>) -> Vec<usize> {
 }
 
 /// Returns the secret arguments of CONFIG SET. An unknown directive may be a misspelled password directive.
-fn of_config_set(args: &Args<'_>) -> Vec<usize> {
+fn config_set_secrets(args: &Args<'_>) -> Vec<usize> {
     let is_secret = |name: &usize| config::is_secret(args.get(*name)).unwrap_or(true);
     (2..args.len()).step_by(2).filter(is_secret).map(|name| name + 1).collect()
 }
@@ -85,7 +85,7 @@ mod tests {
         let args: OwnedArgs = line.split(' ').collect();
         let args = args.args();
         let command = commands.lookup(&args).map(|id| commands.get(id));
-        let shown: Vec<_> = Shown::of(command, &args).iter_from(0).map(String::from_utf8_lossy).collect();
+        let shown: Vec<_> = RedactedArgs::of(command, &args).iter_from(0).map(String::from_utf8_lossy).collect();
         shown.join(" ")
     }
 

@@ -16,7 +16,7 @@ use super::options::int;
 use super::propagation::chunk_elements;
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, Held, KeyView, ValueRef};
+use crate::keyspace::{EventClass, CollectionRef, KeyView, ValueRef};
 use crate::resp::{Args, Writer};
 use crate::slots::{slot_of, slot_of_pattern};
 use crate::types::hash::{self, Hash};
@@ -28,12 +28,12 @@ use crate::types::{Kind, Object, zset};
 
 /// A list of optional byte strings, stored in one buffer.
 #[derive(Clone, Debug, Default)]
-pub struct Texts {
+pub struct StringList {
     bytes: Vec<u8>,
     spans: Vec<Option<Range<usize>>>,
 }
 
-impl Texts {
+impl StringList {
     pub fn push(&mut self, text: Option<&[u8]>) {
         let start = self.bytes.len();
         let span = text.map(|text| {
@@ -49,8 +49,8 @@ impl Texts {
     }
 
     /// Merges the results of separate lookups. `places` gives the (part, index) source of each string in the result.
-    pub fn gather(parts: &[Texts], places: &[(usize, usize)]) -> Texts {
-        let mut bytes = Vec::with_capacity(parts.iter().map(Texts::bytes).sum());
+    pub fn gather(parts: &[StringList], places: &[(usize, usize)]) -> StringList {
+        let mut bytes = Vec::with_capacity(parts.iter().map(StringList::bytes).sum());
         let mut starts = Vec::with_capacity(parts.len());
         for part in parts {
             starts.push(bytes.len());
@@ -60,7 +60,7 @@ impl Texts {
             let span = parts[*part].spans[*index].as_ref()?;
             Some(starts[*part] + span.start..starts[*part] + span.end)
         };
-        Texts { bytes, spans: places.iter().map(moved).collect() }
+        StringList { bytes, spans: places.iter().map(moved).collect() }
     }
 
     fn push_item(&mut self, item: Item<'_>) {
@@ -145,7 +145,7 @@ enum Get {
 enum By {
     /// The elements keep their stored order.
     Nothing,
-    Themselves,
+    Elements,
     Value(Pattern),
 }
 
@@ -172,7 +172,7 @@ enum Variant {
 }
 
 /// Returns whether the call is a SORT that reads keys whose names depend on its elements.
-pub fn looks_elsewhere(name: &str, args: &Args<'_>) -> bool {
+pub fn uses_pattern_keys(name: &str, args: &Args<'_>) -> bool {
     let variant = match name {
         "sort" => Variant::Sort,
         "sort_ro" => Variant::ReadOnly,
@@ -207,14 +207,14 @@ pub fn check_slots(name: &str, args: &Args<'_>) -> Outcome {
 }
 
 /// Returns the STORE destination of a SORT.
-pub fn stored(args: &Args<'_>) -> Option<KeyRange> {
+pub fn store_key(args: &Args<'_>) -> Option<KeyRange> {
     Query::parse(args, Variant::Sort).ok()?.store.map(KeyRange::one)
 }
 
 impl Query {
     fn parse(args: &Args<'_>, variant: Variant) -> Result<Query, Error> {
         let mut query = Query {
-            by: By::Themselves,
+            by: By::Elements,
             is_alpha: false,
             is_descending: false,
             skip: 0,
@@ -279,8 +279,8 @@ impl Query {
     }
 
     /// Loads the elements: all of them if they will be sorted, otherwise only the LIMIT range.
-    pub fn load(&mut self, keys: &mut KeyView<'_>, key: &[u8]) -> Result<Texts, Error> {
-        let mut elements = Texts::default();
+    pub fn load(&mut self, keys: &mut KeyView<'_>, key: &[u8]) -> Result<StringList, Error> {
+        let mut elements = StringList::default();
         keys.expire_fields(key, std::iter::empty());
         let now_ms = keys.fields_now_ms();
         // Like any read, this counts as an access and as a keyspace hit or miss.
@@ -298,7 +298,7 @@ impl Query {
         };
         // A set's iteration order is not reproducible on a replica.
         if kind == Kind::Set && self.by == By::Nothing && (self.store.is_some() || self.in_script) {
-            (self.by, self.is_alpha) = (By::Themselves, true);
+            (self.by, self.is_alpha) = (By::Elements, true);
         }
         let wanted = if self.by == By::Nothing { self.range(len) } else { 0..len };
         let side = if self.by == By::Nothing && self.is_descending { Side::Back } else { Side::Front };
@@ -339,7 +339,7 @@ impl Query {
 
     /// Returns the indices of the result's elements, in order. `weights` holds the value of [`Query::by`] for each
     /// element.
-    pub fn order(&self, elements: &Texts, weights: Option<&Texts>) -> Result<Vec<usize>, Error> {
+    pub fn order(&self, elements: &StringList, weights: Option<&StringList>) -> Result<Vec<usize>, Error> {
         let mut order: Vec<usize> = (0..elements.len()).collect();
         if self.by == By::Nothing {
             return Ok(order);
@@ -366,7 +366,7 @@ impl Query {
 
     /// Calls `f` with each item of the result. `values` has one list per pattern of [`Query::gets`], parallel to
     /// `order`.
-    fn for_each(&self, elements: &Texts, order: &[usize], values: &[Texts], mut f: impl FnMut(Option<&[u8]>)) {
+    fn for_each(&self, elements: &StringList, order: &[usize], values: &[StringList], mut f: impl FnMut(Option<&[u8]>)) {
         for (place, index) in order.iter().enumerate() {
             if self.gets.is_empty() {
                 f(elements.get(*index));
@@ -387,7 +387,7 @@ impl Query {
     }
 
     /// Writes the reply of a query without STORE.
-    pub fn write(&self, out: &mut Writer<'_>, elements: &Texts, order: &[usize], values: &[Texts]) {
+    pub fn write(&self, out: &mut Writer<'_>, elements: &StringList, order: &[usize], values: &[StringList]) {
         out.array(self.parts(order));
         self.for_each(elements, order, values, |part| write_part(out, part));
     }
@@ -395,9 +395,9 @@ impl Query {
     /// Writes the reply when all keys are local. Each value is looked up as it is written, because all values together
     /// may not fit in memory. Stops at the reply limit: a short list can reference a long value so often that reading
     /// it each time would take minutes.
-    fn look_up_and_write(&self, ctx: &mut Ctx<'_>, elements: &Texts, order: &[usize]) {
+    fn look_up_and_write(&self, ctx: &mut Ctx<'_>, elements: &StringList, order: &[usize]) {
         ctx.out.array(self.parts(order));
-        let (mut value, mut key) = (Texts::default(), Vec::new());
+        let (mut value, mut key) = (StringList::default(), Vec::new());
         for index in order {
             let element = elements.element(*index);
             if self.gets.is_empty() {
@@ -422,8 +422,8 @@ impl Query {
     }
 
     /// Returns the list to store.
-    pub fn result(&self, elements: &Texts, order: &[usize], values: &[Texts]) -> Texts {
-        let mut result = Texts::default();
+    pub fn result(&self, elements: &StringList, order: &[usize], values: &[StringList]) -> StringList {
+        let mut result = StringList::default();
         self.for_each(elements, order, values, |part| result.push(Some(part.unwrap_or_default())));
         result
     }
@@ -436,7 +436,7 @@ fn write_part(out: &mut Writer<'_>, part: Option<&[u8]>) {
     }
 }
 
-fn push_members(set: SetRef<'_>, wanted: Range<usize>, elements: &mut Texts) {
+fn push_members(set: SetRef<'_>, wanted: Range<usize>, elements: &mut StringList) {
     set.iter().skip(wanted.start).take(wanted.len()).for_each(|member| elements.push_item(member));
 }
 
@@ -452,11 +452,11 @@ fn number(text: &[u8]) -> Option<f64> {
 
 /// Values of at least this size are stored once, however many elements reference them. A list may repeat one element a
 /// million times.
-const KEPT_ONCE_BYTES: usize = 64;
+const DEDUP_MIN_BYTES: usize = 64;
 
 /// Looks up the pattern's value for each of `elements`.
-pub fn look_up_all<'a>(keys: &mut KeyView<'_>, pattern: &Pattern, elements: impl Iterator<Item = &'a [u8]>) -> Texts {
-    let (mut values, mut key) = (Texts::default(), Vec::new());
+pub fn look_up_all<'a>(keys: &mut KeyView<'_>, pattern: &Pattern, elements: impl Iterator<Item = &'a [u8]>) -> StringList {
+    let (mut values, mut key) = (StringList::default(), Vec::new());
     let mut kept: HashMap<&[u8], usize> = HashMap::new();
     for element in elements {
         if let Some(index) = kept.get(element) {
@@ -466,7 +466,7 @@ pub fn look_up_all<'a>(keys: &mut KeyView<'_>, pattern: &Pattern, elements: impl
         let before = values.bytes();
         pattern.write_key(element, &mut key);
         look_up(keys, &key, pattern.field.as_deref(), &mut values);
-        if values.bytes() - before >= KEPT_ONCE_BYTES {
+        if values.bytes() - before >= DEDUP_MIN_BYTES {
             kept.insert(element, values.len() - 1);
         }
     }
@@ -474,7 +474,7 @@ pub fn look_up_all<'a>(keys: &mut KeyView<'_>, pattern: &Pattern, elements: impl
 }
 
 /// Appends the value of a pattern key: a string, or a field of a hash.
-fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mut Texts) {
+fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mut StringList) {
     let now_ms = keys.now_ms();
     match field {
         None => match keys.string(key) {
@@ -482,26 +482,26 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
             Ok(None) | Err(_) => values.push(None),
         },
         Some(field) => match keys.collection::<Hash>(key) {
-            Ok(Some(Held::Packed(bytes))) => match hash::compact::get(bytes, field, now_ms) {
+            Ok(Some(CollectionRef::Packed(bytes))) => match hash::compact::get(bytes, field, now_ms) {
                 Some(value) => values.push_item(value),
                 None => values.push(None),
             },
-            Ok(Some(Held::Full(hash))) => values.push(hash.get(field, now_ms)),
+            Ok(Some(CollectionRef::Full(hash))) => values.push(hash.get(field, now_ms)),
             Ok(None) | Err(_) => values.push(None),
         },
     }
 }
 
 /// Elements of a stored result per propagated command.
-const TOLD_TOGETHER: usize = 64 * 1024;
+const ELEMENTS_PER_COMMAND: usize = 64 * 1024;
 
 /// Calls `emit` with each command that propagates a stored result. [`propagated_command_count`] returns their number.
 ///
 /// SORT itself is not propagated. Elements of equal weight keep the set's order, which differs between nodes, and a
 /// replica still sees expired keys until the primary deletes them.
-pub fn tell_stored(key: &[u8], result: &Texts, mut emit: impl FnMut(&[&[u8]])) {
+pub fn propagate_stored(key: &[u8], result: &StringList, mut emit: impl FnMut(&[&[u8]])) {
     emit(&[b"DEL", key]);
-    let chunk_len = chunk_elements(TOLD_TOGETHER, &[key]);
+    let chunk_len = chunk_elements(ELEMENTS_PER_COMMAND, &[key]);
     for from in (0..result.len()).step_by(chunk_len) {
         let elements = (from..result.len().min(from + chunk_len)).map(|at| result.element(at));
         let words: Vec<&[u8]> = [&b"RPUSH"[..], key].into_iter().chain(elements).collect();
@@ -510,16 +510,16 @@ pub fn tell_stored(key: &[u8], result: &Texts, mut emit: impl FnMut(&[&[u8]])) {
 }
 
 /// Returns the number of commands that [`propagate_stored`] emits.
-pub fn told(key: &[u8], result: &Texts) -> usize {
-    1 + result.len().div_ceil(chunk_elements(TOLD_TOGETHER, &[key]))
+pub fn propagated_command_count(key: &[u8], result: &StringList) -> usize {
+    1 + result.len().div_ceil(chunk_elements(ELEMENTS_PER_COMMAND, &[key]))
 }
 
 /// Replaces the value at `key` with `result` as a list, or deletes the key if `result` is empty. Replies with the
 /// length.
-pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &Texts) {
+pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &StringList) {
     let len = result.len();
     if len > 0 {
-        let mut list = List::new(ctx.encodings.list_plain_ends);
+        let mut list = List::new(ctx.encodings.list_compress_depth);
         (0..len).for_each(|index| list.push(Side::Back, result.element(index)));
         list.after_loading(ctx.encodings.list);
         if list.may_be_compact() {
@@ -540,7 +540,7 @@ pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &Texts) {
         ctx.changed(1);
     }
     if ctx.propagates() {
-        tell_stored(key, result, |words| ctx.propagate_as(words));
+        propagate_stored(key, result, |words| ctx.propagate_as(words));
     }
     ctx.out.int(len as i64);
 }

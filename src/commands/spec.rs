@@ -70,7 +70,7 @@ impl Command {
     }
 
     /// Returns whether the reply may reveal keyspace data to a client. This includes EXEC.
-    pub fn tells_of_data(&self) -> bool {
+    pub fn may_reveal_data(&self) -> bool {
         self.flags.has(Flags::READONLY) || self.flags.has(Flags::WRITE) || self.group == Group::Transactions
     }
 
@@ -107,7 +107,7 @@ impl Command {
 
     /// Returns whether `count` arguments, including the names, satisfy the arity.
     #[inline]
-    pub const fn takes(&self, count: usize) -> bool {
+    pub const fn accepts_arg_count(&self, count: usize) -> bool {
         if self.arity >= 0 { count == self.arity as usize } else { count >= self.arity.unsigned_abs() as usize }
     }
 

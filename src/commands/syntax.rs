@@ -218,7 +218,7 @@ impl Builder<'_> {
 
     /// Merges the arguments from index `from` on into one repeating argument.
     fn repeat(&mut self, arguments: &mut Vec<Argument>, from: usize, repeat: Repeat) {
-        let mut repeated = one(arguments.split_off(from));
+        let mut repeated = single_or_block(arguments.split_off(from));
         repeated.repeat = repeat;
         arguments.push(repeated);
     }
@@ -226,7 +226,7 @@ impl Builder<'_> {
     /// Returns the argument at the start of `nodes`, and the number of nodes it consumes.
     fn argument(&mut self, nodes: &[Node]) -> (Argument, usize) {
         match &nodes[0] {
-            Node::Word(word) if is_token(word) => self.behind_token(word, &nodes[1..]),
+            Node::Word(word) if is_token(word) => self.token_argument(word, &nodes[1..]),
             Node::Word(word) => (self.value(word), 1),
             Node::Choice(alternatives) => (self.choice(alternatives), 1),
             Node::Optional(alternatives) => {
@@ -242,7 +242,7 @@ impl Builder<'_> {
         let mut arguments = Vec::new();
         for alternative in alternatives {
             let sequence = self.sequence(alternative);
-            arguments.push(one(sequence));
+            arguments.push(single_or_block(sequence));
         }
         match arguments.len() {
             1 => arguments.remove(0),
@@ -251,7 +251,7 @@ impl Builder<'_> {
     }
 
     /// Builds the argument for a token and the values or choice that follow it.
-    fn behind_token(&mut self, token: &'static str, nodes: &[Node]) -> (Argument, usize) {
+    fn token_argument(&mut self, token: &'static str, nodes: &[Node]) -> (Argument, usize) {
         let mut values = Vec::new();
         for node in nodes {
             match node {
@@ -347,7 +347,7 @@ fn leaf(name: Cow<'static, str>, display: Cow<'static, str>, kind: Kind) -> Argu
 }
 
 /// Converts a sequence to one argument: its only element, or else a block.
-fn one(mut arguments: Vec<Argument>) -> Argument {
+fn single_or_block(mut arguments: Vec<Argument>) -> Argument {
     match arguments.len() {
         1 => arguments.remove(0),
         _ => group(Kind::Block, block_name(None, &arguments), arguments),
@@ -368,12 +368,12 @@ fn named_by_token(mut argument: Argument, token: &'static str) -> Argument {
 }
 
 /// Returns the first token or name of an alternative.
-fn lead(argument: &Argument) -> &str {
-    argument.token.or(argument.arguments.first().map(lead)).unwrap_or(&argument.name)
+fn first_word(argument: &Argument) -> &str {
+    argument.token.or(argument.arguments.first().map(first_word)).unwrap_or(&argument.name)
 }
 
 fn choice_name(alternatives: &[Argument]) -> Cow<'static, str> {
-    let leads = alternatives.iter().map(lead).collect::<Vec<_>>().join("|");
+    let leads = alternatives.iter().map(first_word).collect::<Vec<_>>().join("|");
     match CHOICE_NAMES.iter().find(|(begin, _)| leads.starts_with(begin)) {
         Some((_, name)) => (*name).into(),
         None => leads.to_ascii_lowercase().replace('|', "-").into(),
@@ -381,7 +381,7 @@ fn choice_name(alternatives: &[Argument]) -> Cow<'static, str> {
 }
 
 fn block_name(token: Option<&str>, arguments: &[Argument]) -> Cow<'static, str> {
-    let begin = token.or(arguments.first().map(lead)).unwrap_or_default();
+    let begin = token.or(arguments.first().map(first_word)).unwrap_or_default();
     match BLOCK_NAMES.iter().find(|(known, _)| *known == begin) {
         Some((_, name)) => (*name).into(),
         None => arguments.iter().map(|argument| &*argument.name).collect::<Vec<_>>().join("-").into(),

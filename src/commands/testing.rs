@@ -2,7 +2,7 @@
 
 use super::propagation::{Propagated, Propagation};
 use super::{Ctx, Error, Outcome, bitmap, generic, geo, hash, hyperloglog, list, set, sort, stream, string, zset};
-use crate::keyspace::{Keyspace, Policy, PolicyKind, Taken, Value};
+use crate::keyspace::{Keyspace, Policy, PolicyKind, DetachedValue, Value};
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::slots::SLOTS;
@@ -55,7 +55,7 @@ impl Node {
     pub fn put(&mut self, key: &str, make: impl FnOnce(&Encodings) -> Object) {
         let value = Value::Object(Box::new(make(&self.encodings)));
         let mut keys = self.keyspace.view(self.db, self.now_ms, &self.policy);
-        keys.put(key.as_bytes(), Taken { value, raw: false, expire_at_ms: None });
+        keys.put(key.as_bytes(), DetachedValue { value, raw: false, expire_at_ms: None });
     }
 
     pub fn set_policy(&mut self, kind: PolicyKind) {
@@ -90,7 +90,7 @@ impl Node {
             _ if changes == 0 => Vec::new(),
             Propagated::Nothing => Vec::new(),
             Propagated::Verbatim => vec![shown(&own)],
-            Propagated::Instead => {
+            Propagated::Rewritten => {
                 let (bytes, count) = self.propagation.commands();
                 let commands = commands_of(bytes);
                 assert_eq!(commands.len(), count, "{line}");

@@ -5,28 +5,28 @@ use super::{Command, Flags, Handler, Server};
 /// The flags that any command of a group has, and the flags that any of them lacks. They are checked against the node's
 /// state. The value for an empty group is never rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traits {
+pub struct CombinedFlags {
     has: Flags,
     lacks: Flags,
 }
 
-impl Traits {
-    pub fn of(command: &Command) -> Traits {
+impl CombinedFlags {
+    pub fn of(command: &Command) -> CombinedFlags {
         let mut flags = command.flags;
         if matches!(command.handler, Handler::Server(Server::ReplicaOf)) {
             // Unlike in Redis, REPLICAOF is allowed while loading, because it is the way to abort a load that never
             // ends.
             flags = flags.without(Flags::NO_ASYNC_LOADING) | Flags::LOADING;
         }
-        Traits::of_flags(flags)
+        CombinedFlags::of_flags(flags)
     }
 
-    pub fn of_flags(flags: Flags) -> Traits {
-        Traits { has: flags, lacks: Flags(!flags.0) }
+    pub fn of_flags(flags: Flags) -> CombinedFlags {
+        CombinedFlags { has: flags, lacks: Flags(!flags.0) }
     }
 
-    pub fn and(self, other: Traits) -> Traits {
-        Traits { has: self.has | other.has, lacks: self.lacks | other.lacks }
+    pub fn and(self, other: CombinedFlags) -> CombinedFlags {
+        CombinedFlags { has: self.has | other.has, lacks: self.lacks | other.lacks }
     }
 
     /// Returns the flags that any of the commands has.
@@ -40,7 +40,7 @@ impl Traits {
     }
 
     /// Returns whether any of the commands may be propagated to replicas.
-    pub fn propagate(self) -> bool {
+    pub fn may_propagate(self) -> bool {
         self.has.has(Flags::WRITE) || self.has.has(Flags::MAY_REPLICATE)
     }
 }

@@ -7,7 +7,7 @@
 
 use super::table::Change::{Runtime, Start};
 use super::table::Feature::*;
-use super::table::{Change, Directive, Feature, Off, Slot};
+use super::table::{Change, Directive, Feature, Off, Storage};
 use super::values::{Kind, MAX_SIGNED};
 
 const YES_NO: Kind = Kind::YesNo;
@@ -26,7 +26,7 @@ const fn kept(
     feature: Feature,
     doc: &'static str,
 ) -> Directive {
-    row(names, kind, default, change, feature, doc, Slot::Kept)
+    row(names, kind, default, change, feature, doc, Storage::Kept)
 }
 
 /// Defines a directive for an unsupported feature. The default value disables the feature. `needs` completes the error
@@ -39,11 +39,11 @@ const fn off(
     feature: Feature,
     needs: &'static str,
 ) -> Directive {
-    row(names, kind, values[0], change, feature, needs, Slot::Off(Off { values, needs }))
+    row(names, kind, values[0], change, feature, needs, Storage::Off(Off { values, needs }))
 }
 
 const fn line(names: Names, syntax: &'static str, feature: Feature, doc: &'static str) -> Directive {
-    row(names, Kind::Line(syntax), "", Start, feature, doc, Slot::Line)
+    row(names, Kind::Line(syntax), "", Start, feature, doc, Storage::Line)
 }
 
 const fn row(
@@ -53,10 +53,10 @@ const fn row(
     change: Change,
     feature: Feature,
     doc: &'static str,
-    slot: Slot,
+    slot: Storage,
 ) -> Directive {
     let Some((&name, aliases)) = names.split_first() else { panic!("a directive without a name") };
-    Directive { name, aliases, kind, default, change, feature, doc, slot }
+    Directive { name, aliases, kind, default, change, feature, doc, storage: slot }
 }
 
 #[rustfmt::skip]

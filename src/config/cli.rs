@@ -121,7 +121,7 @@ fn parse(args: impl IntoIterator<Item = OsString>, stdin: &mut dyn Read) -> Resu
         return Ok(Startup::Check(checker, args.into_iter().map(OsString::from_vec).collect()));
     }
     match args.first().map(Vec::as_slice) {
-        Some(b"-h" | b"--help" | b"-v" | b"--version") => answer(&args),
+        Some(b"-h" | b"--help" | b"-v" | b"--version") => help_or_version(&args),
         _ => Ok(Startup::Serve(Box::new(read(&args, role == Role::Sentinel, stdin)?))),
     }
 }
@@ -150,7 +150,7 @@ Examples:
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does
 ";
 
-fn answer(args: &[Vec<u8>]) -> Result<Startup, CliError> {
+fn help_or_version(args: &[Vec<u8>]) -> Result<Startup, CliError> {
     use clap::{Arg, ArgAction, Command};
     let command = Command::new("basalt")
         .about("A multi-threaded Redis-protocol cache node with a single keyspace")
@@ -191,7 +191,7 @@ fn read(args: &[Vec<u8>], is_sentinel: bool, stdin: &mut dyn Read) -> Result<Con
         [first, rest @ ..] if !first.starts_with(b"-") => (Some(first), rest),
         _ => (None, args),
     };
-    let mut reader = if is_sentinel { Reader::of_sentinel() } else { Reader::new() };
+    let mut reader = if is_sentinel { Reader::for_sentinel() } else { Reader::new() };
     let mut path = None;
     if let Some(file) = file {
         let given = OsString::from_vec(file.clone());

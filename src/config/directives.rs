@@ -13,12 +13,12 @@ use super::events::KeyspaceEvents;
 use super::fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, Field, IoDriver, LogLevel,
     MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints, Secret,
-    ShutdownWords, Supervised, TlsAuthClients, TlsUserField,
+    ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
 };
 use super::names::Name;
 use super::parse::{SentinelLine, UserLine};
 use super::table::Change::{Protected, Runtime, Start};
-use super::table::{Directive, Feature, Slot};
+use super::table::{Directive, Feature, Storage};
 use super::values::{Kind, MAX_SIGNED, Setting};
 use crate::net::tls;
 use crate::resp::parser::MAX_BULK_BYTES;
@@ -88,7 +88,7 @@ macro_rules! directives {
             change: $change,
             feature: Feature::$feature,
             doc: concat!($($doc),+).trim_ascii(),
-            slot: Slot::Field {
+            storage: Storage::Field {
                 store: |config| Field::store(&config.$field),
                 load: |config, setting| Field::load(&mut config.$field, setting),
             },
@@ -112,7 +112,7 @@ macro_rules! directives {
                     $($field: Default::default(),)*
                 };
                 for directive in WORKING {
-                    if let Slot::Field { load, .. } = directive.slot {
+                    if let Storage::Field { load, .. } = directive.storage {
                         load(&mut config, &directive.default_value());
                     }
                 }
@@ -337,9 +337,9 @@ directives! {
         ("proc-title-template", [], Kind::TitleTemplate, "{title} {listen-addr} {server-mode}", Runtime, Process),
     /// How the node shuts down on SIGINT. default saves a snapshot if `save` is configured; save, nosave, now and force
     /// mean the same as for SHUTDOWN.
-    shutdown_on_sigint: ShutdownWords = ("shutdown-on-sigint", [], SIGNAL, "default", Runtime, Process),
+    shutdown_on_sigint: ShutdownOptions = ("shutdown-on-sigint", [], SIGNAL, "default", Runtime, Process),
     /// How the node shuts down on SIGTERM. The values are the same as for `shutdown-on-sigint`.
-    shutdown_on_sigterm: ShutdownWords = ("shutdown-on-sigterm", [], SIGNAL, "default", Runtime, Process),
+    shutdown_on_sigterm: ShutdownOptions = ("shutdown-on-sigterm", [], SIGNAL, "default", Runtime, Process),
     /// Seconds that a shutdown waits for replicas to catch up.
     shutdown_timeout: u32 = ("shutdown-timeout", [], INT, "10", Runtime, Process),
 

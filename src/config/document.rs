@@ -5,7 +5,7 @@ use super::table::{self, Change, Directive, Feature};
 /// The prefix that marks the description of a directive without effect.
 const NO_EFFECT: &str = "No effect";
 /// The maximum width of a comment line.
-const MOST_COLUMNS: usize = 120;
+const MAX_COLUMNS: usize = 120;
 
 const HEAD: &str = "\
 # The configuration of a Basalt node.
@@ -22,7 +22,7 @@ const HEAD: &str = "\
 pub fn file() -> String {
     let mut text = HEAD.to_owned();
     for feature in Feature::ALL {
-        let directives: Vec<&Directive> = of(feature).filter(|directive| directive.is_documented_in_full()).collect();
+        let directives: Vec<&Directive> = directives_of(feature).filter(|directive| directive.is_documented_in_full()).collect();
         if directives.is_empty() {
             continue;
         }
@@ -31,12 +31,12 @@ pub fn file() -> String {
     }
     text.push_str("\n\n######## Unsupported features\n\n");
     text.push_str("# Only the default value of these is accepted. Any other value needs the feature named here.\n\n");
-    for directive in Feature::ALL.into_iter().flat_map(of).filter(|directive| directive.is_absent()) {
+    for directive in Feature::ALL.into_iter().flat_map(directives_of).filter(|directive| directive.is_absent()) {
         paragraph(&mut text, &format!("{}: {}.", all_names(directive), directive.doc));
     }
     text.push_str("\n\n######## Accepted without effect\n\n");
     for feature in Feature::ALL {
-        let names: Vec<String> = of(feature).filter(|directive| directive.has_no_effect()).map(all_names).collect();
+        let names: Vec<String> = directives_of(feature).filter(|directive| directive.has_no_effect()).map(all_names).collect();
         if !names.is_empty() {
             paragraph(&mut text, &format!("{}: {}", feature.title(), names.join(", ")));
         }
@@ -44,7 +44,7 @@ pub fn file() -> String {
     text
 }
 
-fn of(feature: Feature) -> impl Iterator<Item = &'static Directive> {
+fn directives_of(feature: Feature) -> impl Iterator<Item = &'static Directive> {
     table::all().filter(move |directive| directive.feature == feature)
 }
 
@@ -86,7 +86,7 @@ fn explain(text: &mut String, directive: &Directive) {
 fn paragraph(text: &mut String, words: &str) {
     let mut column = 0;
     for word in words.split(' ') {
-        if column == 0 || column + 1 + word.len() > MOST_COLUMNS {
+        if column == 0 || column + 1 + word.len() > MAX_COLUMNS {
             text.push_str(if column == 0 { "#" } else { "\n#" });
             column = 1;
         }

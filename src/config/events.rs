@@ -27,7 +27,7 @@ const fn bit(class: EventClass) -> u16 {
 const KEYSPACE: u16 = 1 << 14;
 const KEYEVENT: u16 = 1 << 15;
 /// The classes that the letter `A` selects: all except new-key and key-miss events.
-const MOST: u16 = {
+const ALIAS_A: u16 = {
     let (mut all, mut i) = (0, 0);
     while i < CLASSES.len() {
         all |= bit(CLASSES[i].1);
@@ -44,7 +44,7 @@ impl KeyspaceEvents {
     /// Parses the letters used in redis.conf. Returns `None` if a letter is unknown.
     pub(super) fn parse(letters: &str) -> Option<KeyspaceEvents> {
         let bits = |letter: char| match letter {
-            'A' => Some(MOST),
+            'A' => Some(ALIAS_A),
             'K' => Some(KEYSPACE),
             'E' => Some(KEYEVENT),
             _ => CLASSES.iter().find(|(known, _)| *known == letter).map(|(_, class)| bit(*class)),
@@ -54,9 +54,9 @@ impl KeyspaceEvents {
 
     /// Returns the letters of all enabled flags, abbreviated with `A` where possible.
     pub(super) fn letters(self) -> String {
-        let has_alias = self.0 & MOST == MOST;
+        let has_alias = self.0 & ALIAS_A == ALIAS_A;
         let mut letters: String = if has_alias { "A".into() } else { String::new() };
-        let is_shown = |class: EventClass| self.0 & bit(class) != 0 && !(has_alias && MOST & bit(class) != 0);
+        let is_shown = |class: EventClass| self.0 & bit(class) != 0 && !(has_alias && ALIAS_A & bit(class) != 0);
         letters.extend(CLASSES.iter().filter(|(letter, class)| *letter != 'm' && is_shown(*class)).map(|(l, _)| *l));
         for (form, letter) in [(KEYSPACE, 'K'), (KEYEVENT, 'E'), (bit(EventClass::KeyMiss), 'm')] {
             if self.0 & form != 0 {
@@ -74,7 +74,7 @@ impl KeyspaceEvents {
 
     /// Returns whether keyspace or keyevent notifications are enabled.
     pub fn any(self) -> bool {
-        self.by_key() || self.by_event()
+        self.has_keyspace() || self.has_keyevent()
     }
 
     pub fn has(self, class: EventClass) -> bool {
@@ -82,12 +82,12 @@ impl KeyspaceEvents {
     }
 
     /// Returns whether `K` is set: the event name is published on the key's channel.
-    pub fn by_key(self) -> bool {
+    pub fn has_keyspace(self) -> bool {
         self.0 & KEYSPACE != 0
     }
 
     /// Returns whether `E` is set: the key is published on the event's channel.
-    pub fn by_event(self) -> bool {
+    pub fn has_keyevent(self) -> bool {
         self.0 & KEYEVENT != 0
     }
 }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn letters_round_trip() {
         for set in ["KEAmn", "n", "gmn", "", "A"] {
             let events = KeyspaceEvents::parse(set).unwrap();
             assert_eq!(KeyspaceEvents::parse(&events.letters()), Some(events), "{set}");

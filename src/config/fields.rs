@@ -22,13 +22,13 @@ pub(super) trait Field {
 
 /// Panics because a directive's kind does not match its field's type. The directive table's test catches this mistake.
 #[cold]
-fn table_is_wrong(setting: &Setting) -> ! {
+fn kind_mismatch(setting: &Setting) -> ! {
     panic!("the directive's kind does not match its field's type: {setting:?}")
 }
 
 impl Field for bool {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Flag(flag) = setting else { table_is_wrong(setting) };
+        let Setting::Flag(flag) = setting else { kind_mismatch(setting) };
         *self = *flag;
     }
 
@@ -41,8 +41,8 @@ macro_rules! integer_fields {
     ($($type:ty)*) => {$(
         impl Field for $type {
             fn load(&mut self, setting: &Setting) {
-                let Setting::Number(number) = setting else { table_is_wrong(setting) };
-                *self = <$type>::try_from(*number).unwrap_or_else(|_| table_is_wrong(setting));
+                let Setting::Number(number) = setting else { kind_mismatch(setting) };
+                *self = <$type>::try_from(*number).unwrap_or_else(|_| kind_mismatch(setting));
             }
 
             fn store(&self) -> Setting {
@@ -56,7 +56,7 @@ integer_fields!(u16 u32 u64 i32 i64);
 
 impl Field for String {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Text(text) = setting else { table_is_wrong(setting) };
+        let Setting::Text(text) = setting else { kind_mismatch(setting) };
         self.clone_from(text);
     }
 
@@ -67,7 +67,7 @@ impl Field for String {
 
 impl Field for OsString {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Text(text) = setting else { table_is_wrong(setting) };
+        let Setting::Text(text) = setting else { kind_mismatch(setting) };
         *self = byte_text::decode_os(text);
     }
 
@@ -78,7 +78,7 @@ impl Field for OsString {
 
 impl Field for PathBuf {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Text(text) = setting else { table_is_wrong(setting) };
+        let Setting::Text(text) = setting else { kind_mismatch(setting) };
         *self = byte_text::decode_os(text).into();
     }
 
@@ -89,7 +89,7 @@ impl Field for PathBuf {
 
 impl Field for Secret {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Secret(secret) = setting else { table_is_wrong(setting) };
+        let Setting::Secret(secret) = setting else { kind_mismatch(setting) };
         self.clone_from(secret);
     }
 
@@ -100,7 +100,7 @@ impl Field for Secret {
 
 impl Field for OutputLimits {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Limits(limits) = setting else { table_is_wrong(setting) };
+        let Setting::Limits(limits) = setting else { kind_mismatch(setting) };
         *self = *limits;
     }
 
@@ -111,7 +111,7 @@ impl Field for OutputLimits {
 
 impl Field for Vec<BindAddress> {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Words(words) = setting else { table_is_wrong(setting) };
+        let Setting::Words(words) = setting else { kind_mismatch(setting) };
         *self = words.iter().map(|word| BindAddress::from_word(word)).collect();
     }
 
@@ -122,8 +122,8 @@ impl Field for Vec<BindAddress> {
 
 impl Field for Vec<f64> {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Words(words) = setting else { table_is_wrong(setting) };
-        *self = words.iter().map(|word| word.parse().unwrap_or_else(|_| table_is_wrong(setting))).collect();
+        let Setting::Words(words) = setting else { kind_mismatch(setting) };
+        *self = words.iter().map(|word| word.parse().unwrap_or_else(|_| kind_mismatch(setting))).collect();
     }
 
     fn store(&self) -> Setting {
@@ -133,9 +133,9 @@ impl Field for Vec<f64> {
 
 impl Field for [i32; 3] {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Words(words) = setting else { table_is_wrong(setting) };
+        let Setting::Words(words) = setting else { kind_mismatch(setting) };
         for (score, word) in self.iter_mut().zip(words) {
-            *score = word.parse().unwrap_or_else(|_| table_is_wrong(setting));
+            *score = word.parse().unwrap_or_else(|_| kind_mismatch(setting));
         }
     }
 
@@ -156,8 +156,8 @@ pub struct SavePoint {
 
 impl Field for SavePoints {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Words(words) = setting else { table_is_wrong(setting) };
-        let number = |word: &String| word.parse().unwrap_or_else(|_| table_is_wrong(setting));
+        let Setting::Words(words) = setting else { kind_mismatch(setting) };
+        let number = |word: &String| word.parse().unwrap_or_else(|_| kind_mismatch(setting));
         let point = |pair: &[String]| SavePoint { seconds: number(&pair[0]), changes: number(&pair[1]) };
         self.0 = words.chunks_exact(2).map(point).collect();
     }
@@ -170,17 +170,17 @@ impl Field for SavePoints {
 
 /// The value of `shutdown-on-sigint` or `shutdown-on-sigterm`: SHUTDOWN options, or `default`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ShutdownWords(Vec<String>);
+pub struct ShutdownOptions(Vec<String>);
 
-impl ShutdownWords {
+impl ShutdownOptions {
     pub fn has(&self, word: &str) -> bool {
         self.0.iter().any(|has| has == word)
     }
 }
 
-impl Field for ShutdownWords {
+impl Field for ShutdownOptions {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Words(words) = setting else { table_is_wrong(setting) };
+        let Setting::Words(words) = setting else { kind_mismatch(setting) };
         self.0.clone_from(words);
     }
 
@@ -259,14 +259,14 @@ pub struct PrimaryAddress {
 
 impl Field for Option<PrimaryAddress> {
     fn load(&mut self, setting: &Setting) {
-        let Setting::Words(words) = setting else { table_is_wrong(setting) };
+        let Setting::Words(words) = setting else { kind_mismatch(setting) };
         *self = match words.as_slice() {
             [] => None,
             [host, port] => {
-                let port = port.parse().unwrap_or_else(|_| table_is_wrong(setting));
+                let port = port.parse().unwrap_or_else(|_| kind_mismatch(setting));
                 Some(PrimaryAddress { host: host.clone(), port })
             }
-            _ => table_is_wrong(setting),
+            _ => kind_mismatch(setting),
         };
     }
 
@@ -339,7 +339,7 @@ macro_rules! choice_enum {
                 *self = match setting {
                     Setting::Choice($first_word) => $name::$first,
                     $(Setting::Choice($word) => $name::$variant,)*
-                    _ => table_is_wrong(setting),
+                    _ => kind_mismatch(setting),
                 };
             }
 

@@ -19,14 +19,14 @@ pub struct Changed {
 pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, Vec<u8>)> {
     let named = table::all().filter(|directive| directive.has_value());
     let named = named.flat_map(|directive| directive.names().map(move |name| (name, directive)));
-    let asked = |name: &str| patterns.iter().find_map(|pattern| selects(pattern.as_ref(), name));
+    let asked = |name: &str| patterns.iter().find_map(|pattern| matched_name(pattern.as_ref(), name));
     let found: BTreeMap<_, _> = named.filter_map(|(name, directive)| Some((name, (asked(name)?, directive)))).collect();
     found.into_values().map(|(name, directive)| (name, byte_text::decode(&directive.show(config)))).collect()
 }
 
 /// Returns the name to use in the reply if `pattern` matches `name`. A pattern without glob characters is a literal
 /// name: it is echoed as the client wrote it, and backslashes are not escapes.
-fn selects(pattern: &[u8], name: &str) -> Option<String> {
+fn matched_name(pattern: &[u8], name: &str) -> Option<String> {
     match pattern.iter().any(|byte| b"[*?".contains(byte)) {
         true => glob::matches(pattern, name.as_bytes(), Case::Insensitive).then(|| name.to_owned()),
         false => pattern.eq_ignore_ascii_case(name.as_bytes()).then(|| String::from_utf8_lossy(pattern).into_owned()),

@@ -40,7 +40,7 @@ pub use events::KeyspaceEvents;
 pub use fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, IoDriver, LogLevel,
     MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint,
-    SavePoints, Secret, ShutdownWords, Supervised, TlsAuthClients, TlsUserField,
+    SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
 };
 pub use get_set::{Changed, get, set};
 pub use names::Name;

@@ -166,7 +166,7 @@ impl Reader {
     }
 
     /// Creates a reader with Sentinel defaults: port 26379, and protected mode off because remote peers must reach it.
-    pub fn of_sentinel() -> Reader {
+    pub fn for_sentinel() -> Reader {
         let mut reader = Reader::new();
         reader.config =
             Config { sentinel: Some(Vec::new()), port: SENTINEL_PORT, protected_mode: false, ..reader.config };
@@ -179,7 +179,7 @@ impl Reader {
         running: &Config,
         lines: &[Vec<u8>],
     ) -> Result<(Config, BTreeSet<&'static str>), ConfigError> {
-        let mut reader = if running.sentinel.is_some() { Reader::of_sentinel() } else { Reader::new() };
+        let mut reader = if running.sentinel.is_some() { Reader::for_sentinel() } else { Reader::new() };
         reader.config.start_dir.clone_from(&running.start_dir);
         reader.config.dir.clone_from(&running.start_dir);
         reader.lines(&Origin::File(running.file.clone().unwrap_or_default()), lines, 0)?;
@@ -275,7 +275,7 @@ impl Reader {
                 self.included.extend(Path::new(path).is_relative().then_some("dir"));
                 self.files(&self.config.dir.join(byte_text::decode_os(path)), depth + 1)
             }
-            Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_reached(&self.config, path) => Ok(()),
+            Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_current_dir(&self.config, path) => Ok(()),
             Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
                 let line = SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint: cause };
                 if words.is_empty() {
@@ -306,7 +306,7 @@ fn is_size_without_digits(name: &str, arguments: &[String]) -> bool {
 
 /// Returns whether a relative `dir` names the directory that is already configured. This happens after CONFIG REWRITE
 /// has saved the result of `--dir data`: at the next start, the same option must not resolve to `data/data`.
-fn is_reached(config: &Config, dir: &str) -> bool {
+fn is_current_dir(config: &Config, dir: &str) -> bool {
     let dir = PathBuf::from(byte_text::decode_os(dir));
     let names: PathBuf = dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
     let leads_here = config.start_dir.join(&dir).canonicalize().is_ok_and(|path| path == config.dir);
@@ -413,13 +413,13 @@ fn hint(name: &str) -> Option<String> {
 
 fn nearest(name: &str) -> Option<&'static Directive> {
     let name = name.to_ascii_lowercase();
-    let rated = table::all().map(|directive| (distance(&name, directive.name), directive));
+    let rated = table::all().map(|directive| (edit_distance(&name, directive.name), directive));
     let (distance, directive) = rated.min_by_key(|(distance, _)| *distance)?;
     (distance <= MAX_SUGGESTION_DISTANCE).then_some(directive)
 }
 
 /// Levenshtein distance, in bytes.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, left) in a.bytes().enumerate() {
         let mut diagonal = row[0];

@@ -108,12 +108,12 @@ pub struct Directive {
     pub feature: Feature,
     /// The description for users, as a single paragraph.
     pub doc: &'static str,
-    pub(super) slot: Slot,
+    pub(super) storage: Storage,
 }
 
 /// Where a directive's value is stored.
 #[derive(Debug)]
-pub(super) enum Slot {
+pub(super) enum Storage {
     /// In a field of `Config`.
     Field { store: fn(&Config) -> Setting, load: fn(&mut Config, &Setting) },
     /// In `Config::kept`, only so that it can be read back and rewritten. It has no effect.
@@ -156,20 +156,20 @@ impl Directive {
 
     /// Returns whether the directive stores a value and is therefore visible to CONFIG GET and SET.
     pub fn has_value(&self) -> bool {
-        !matches!(self.slot, Slot::Line)
+        !matches!(self.storage, Storage::Line)
     }
 
     /// Returns whether the directive controls an unsupported feature and accepts only values that disable it.
     pub fn is_absent(&self) -> bool {
-        matches!(self.slot, Slot::Off(_))
+        matches!(self.storage, Storage::Off(_))
     }
 
     /// Returns the current value.
     pub fn value(&self, config: &Config) -> Setting {
-        match self.slot {
-            Slot::Field { store, .. } => store(config),
-            Slot::Kept | Slot::Off(_) => config.kept.get(self.name).cloned().unwrap_or_else(|| self.default_value()),
-            Slot::Line => Setting::Words(Vec::new()),
+        match self.storage {
+            Storage::Field { store, .. } => store(config),
+            Storage::Kept | Storage::Off(_) => config.kept.get(self.name).cloned().unwrap_or_else(|| self.default_value()),
+            Storage::Line => Setting::Words(Vec::new()),
         }
     }
 
@@ -186,12 +186,12 @@ impl Directive {
         if matches!(self.kind, Kind::FileName) && self.name != "dbfilename" && words.concat().is_empty() {
             return Err(format!("{} can't be empty", self.name).into());
         }
-        match self.slot {
-            Slot::Field { load, .. } => load(config, &setting),
-            Slot::Kept | Slot::Off(_) => {
+        match self.storage {
+            Storage::Field { load, .. } => load(config, &setting),
+            Storage::Kept | Storage::Off(_) => {
                 config.kept.insert(self.name, setting);
             }
-            Slot::Line => return Err("Bad directive or wrong number of arguments".into()),
+            Storage::Line => return Err("Bad directive or wrong number of arguments".into()),
         }
         config.hz = config.hz.clamp(directives::MIN_HZ, directives::MAX_HZ);
         config.repl_backlog_size = config.repl_backlog_size.max(directives::MIN_BACKLOG_BYTES);
@@ -199,7 +199,7 @@ impl Directive {
     }
 
     fn check_off(&self, setting: &Setting) -> Result<(), Reason> {
-        let Slot::Off(off) = &self.slot else { return Ok(()) };
+        let Storage::Off(off) = &self.storage else { return Ok(()) };
         let shown = self.kind.show(setting);
         if off.values.contains(&shown.as_str()) {
             return Ok(());

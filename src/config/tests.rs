@@ -10,15 +10,15 @@ use super::cli::{Checker, Startup, from_args};
 use super::*;
 
 /// A temporary directory for one test, removed on drop.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Folder {
-    fn new() -> Folder {
+impl TempDir {
+    fn new() -> TempDir {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("basalt-config-{}-{number}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
-        Folder(path.canonicalize().unwrap())
+        TempDir(path.canonicalize().unwrap())
     }
 
     fn file(&self, name: &str, text: &str) -> PathBuf {
@@ -28,7 +28,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -274,7 +274,7 @@ fn errors_say_what_is_allowed() {
 }
 
 #[test]
-fn what_is_absent_is_refused_with_the_alternative() {
+fn unsupported_features_are_rejected_with_an_alternative() {
     let cases = [
         ("syslog-enabled yes", "needs logging to syslog", "write 'syslog-enabled no'"),
         ("loadmodule /a.so", "modules", "leave 'loadmodule' out"),
@@ -303,7 +303,7 @@ fn errors_and_debug_output_hide_secrets() {
 
 #[test]
 fn includes_are_read_in_place() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     folder.file("one.conf", "port 1\nmaxclients 11\n");
     folder.file("two.conf", "port 2\n");
     folder.file(".hidden.conf", "port 3\n");
@@ -320,7 +320,7 @@ fn includes_are_read_in_place() {
 
 #[test]
 fn includes_follow_the_working_directory() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     folder.file("other.conf", "port 4\n");
     let config = read(&format!("dir {}\ninclude other.conf", folder.0.display())).unwrap();
     assert_eq!((config.port, config.dir), (4, folder.0.clone()));
@@ -328,7 +328,7 @@ fn includes_follow_the_working_directory() {
 
 #[test]
 fn a_file_that_includes_itself_is_an_error() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let path = folder.0.join("loop.conf");
     folder.file("loop.conf", &format!("include {}\n", path.display()));
     let mut reader = Reader::new();
@@ -367,7 +367,7 @@ fn the_command_line_follows_redis() {
 
 #[test]
 fn the_command_line_comes_after_the_file() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let path = folder.file("a.conf", "port 1\nmaxclients 7\n");
     let config = start(&[path.to_str().unwrap(), "--port", "2"]).unwrap();
     assert_eq!((config.port, config.maxclients), (2, 7));
@@ -449,7 +449,7 @@ fn set_fails_as_in_redis() {
 }
 
 #[test]
-fn protected_directives_follow_the_origin() {
+fn protected_directives_depend_on_the_client_origin() {
     for (mode, origin, allowed) in [
         ("no", Origin::Local, false),
         ("local", Origin::Local, true),
@@ -464,7 +464,7 @@ fn protected_directives_follow_the_origin() {
 
 #[test]
 fn rewrite_keeps_what_the_operator_wrote() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let dir = folder.0.display().to_string();
     let path = folder.file(
         "a.conf",
@@ -506,7 +506,7 @@ fn rewrite_keeps_what_the_operator_wrote() {
 /// Sentinel relies on this behaviour.
 #[test]
 fn rewrite_writes_the_role() {
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let path = folder.file("a.conf", "port 17394\nslaveof db.example 6380\nhz 20\n");
     let mut config = start(&[path.to_str().unwrap()]).unwrap();
     assert_eq!(config.replicaof, Some(PrimaryAddress { host: "db.example".to_owned(), port: 6380 }));
@@ -532,7 +532,7 @@ fn rewrite_needs_a_file_it_can_write() {
 #[test]
 fn rewrite_keeps_permissions_and_symbolic_links() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let path = folder.file("real.conf", "hz 20\n");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
     let link = folder.0.join("link.conf");
@@ -547,7 +547,7 @@ fn rewrite_keeps_permissions_and_symbolic_links() {
 #[test]
 fn rewrite_keeps_the_owner() {
     use std::os::unix::fs::{MetadataExt, chown};
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let path = folder.file("a.conf", "hz 20\n");
     if chown(&path, Some(12345), Some(54321)).is_err() {
         println!("skipped: this process may not give files away");
@@ -560,8 +560,8 @@ fn rewrite_keeps_the_owner() {
 
 /// Simulates two nodes that share a configuration file: one rewrite wins, and the file stays intact.
 #[test]
-fn rewrites_of_one_file_at_once_leave_it_whole() {
-    let folder = Folder::new();
+fn concurrent_rewrites_leave_the_file_intact() {
+    let folder = TempDir::new();
     let comments: String = (0..2000).map(|number| format!("# line {number}\n")).collect();
     let path = folder.file("a.conf", &format!("{comments}hz 20\n"));
     std::thread::scope(|scope| {
@@ -624,7 +624,7 @@ proptest! {
         before in prop::collection::vec(any_line(), 0..12),
         after in prop::collection::vec(any_line(), 0..12),
     ) {
-        let folder = Folder::new();
+        let folder = TempDir::new();
         let path = folder.file("a.conf", &(before.join("\n") + "\n"));
         let config = read(&(after.join("\n") + "\ncore-port-base 7000\n")).unwrap();
         rewrite_to(&config, &path).unwrap();
@@ -641,7 +641,7 @@ fn the_stock_file_of_the_distribution_loads() {
     assert!(config.daemonize && config.protected_mode);
     assert_eq!((config.port, config.databases, value(&config, "bind").as_str()), (6379, 16, "127.0.0.1 -::1"));
 
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let path = folder.file("redis.conf", &text);
     rewrite_to(&config, &path).unwrap();
     assert_eq!(get(&read_file(&path), &["*"]), get(&config, &["*"]));
@@ -661,7 +661,7 @@ fn the_documented_file_has_every_directive_and_loads() {
             assert!(text.contains(name), "{name}");
         }
     }
-    let folder = Folder::new();
+    let folder = TempDir::new();
     let is_explanation = |line: &str| line.starts_with("# ") || line.starts_with("##") || line == "#";
     let effective: Vec<&str> =
         text.lines().filter(|line| !is_explanation(line)).map(|line| line.trim_start_matches('#')).collect();

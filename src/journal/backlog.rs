@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_its_size_and_not_much_more() {
+    fn the_backlog_keeps_little_more_than_its_size() {
         let mut backlog = Backlog::new(1 << 20, 5);
         assert_eq!((backlog.start(), backlog.end(), backlog.histlen()), (5, 5, 0));
         for _ in 0..5000 {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_replica_needs_is_kept_whatever_the_size() {
+    fn bytes_needed_by_a_replica_are_kept_beyond_the_size() {
         let mut backlog = Backlog::new(MIN_SIZE, 0);
         for _ in 0..1000 {
             backlog.append(&bytes(backlog.end(), 1000));
@@ -260,7 +260,7 @@ mod tests {
     proptest! {
         /// Compares with a plain vector: after any appends, trims and resizes, the backlog holds the end of the stream.
         #[test]
-        fn it_is_the_end_of_the_stream(
+        fn the_backlog_holds_the_end_of_the_stream(
             start in 0u64..1000,
             steps in prop::collection::vec((0usize..50_000, any::<bool>(), 0u64..200_000, 0u64..400_000, 1usize..100_000), 1..40),
         ) {

@@ -32,7 +32,7 @@ pub struct History {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The replica requested a full sync (ID `?`).
-    Asked,
+    FullSyncRequested,
     /// The replica's ID matches neither of this node's IDs.
     OtherId,
     /// The replica has the second ID, but its offset is past the promotion.
@@ -100,7 +100,7 @@ impl History {
         let is = |known: &str| id.eq_ignore_ascii_case(known.as_bytes());
         if !is(&self.id) {
             match &self.second {
-                _ if id.first() == Some(&b'?') => return Err(Refusal::Asked),
+                _ if id.first() == Some(&b'?') => return Err(Refusal::FullSyncRequested),
                 Some((second, valid_to)) if is(second) => {
                     if i128::from(asked) > i128::from(*valid_to) {
                         return Err(Refusal::BeyondSecond { valid_to: *valid_to });
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_goes_on_at_any_byte_that_is_kept_and_at_the_next_one() {
+    fn a_replica_resumes_at_any_kept_byte_or_the_next_one() {
         let history = history(100);
         let kept = Some((51, 101));
         let ask = |asked| history.can_continue(history.id().as_bytes(), asked, kept);
@@ -151,7 +151,7 @@ mod tests {
     fn another_history_is_refused() {
         let history = history(100);
         let kept = Some((1, 101));
-        assert_eq!(history.can_continue(b"?", -1, kept), Err(Refusal::Asked));
+        assert_eq!(history.can_continue(b"?", -1, kept), Err(Refusal::FullSyncRequested));
         assert_eq!(history.can_continue(id("d").as_bytes(), 101, kept), Err(Refusal::OtherId));
         assert_eq!(history.can_continue(b"", 101, kept), Err(Refusal::OtherId));
         // INFO's placeholder for a missing second ID is not a valid ID.
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_goes_on_under_a_new_id_makes_the_old_one_the_second() {
+    fn following_a_new_id_makes_the_old_id_the_second() {
         let mut history = history(7);
         let before = history.id().to_owned();
         history.follow(&before, history.offset());

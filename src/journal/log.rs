@@ -105,7 +105,7 @@ impl LogBlock {
 pub struct Sequencer {
     next: AtomicU64,
     /// Bytes that are closed and not merged yet.
-    behind_bytes: AtomicUsize,
+    unmerged_bytes: AtomicUsize,
     /// A shard has paused writers until the unmerged bytes decrease.
     waited_for: AtomicBool,
     /// Writers are paused regardless of the unmerged bytes, because the disk is lagging.
@@ -123,19 +123,19 @@ impl Sequencer {
 
     /// Records that the control executor has merged `bytes`. Returns whether waiting shards must be notified.
     pub fn merged(&self, bytes: usize) -> bool {
-        let left = self.behind_bytes.fetch_sub(bytes, Ordering::SeqCst) - bytes;
+        let left = self.unmerged_bytes.fetch_sub(bytes, Ordering::SeqCst) - bytes;
         left <= BEHIND_BYTES / 2
             && self.waited_for.load(Ordering::SeqCst)
             && self.waited_for.swap(false, Ordering::SeqCst)
     }
 
-    pub fn behind_bytes(&self) -> usize {
-        self.behind_bytes.load(Ordering::Relaxed)
+    pub fn unmerged_bytes(&self) -> usize {
+        self.unmerged_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether writers must pause, because too much is unmerged or the disk is lagging.
-    pub fn is_behind(&self) -> bool {
-        self.behind_bytes.load(Ordering::Relaxed) > BEHIND_BYTES || self.held.load(Ordering::Relaxed)
+    pub fn must_pause_writers(&self) -> bool {
+        self.unmerged_bytes.load(Ordering::Relaxed) > BEHIND_BYTES || self.held.load(Ordering::Relaxed)
     }
 
     /// Pauses or resumes writers and returns the previous setting.
@@ -144,9 +144,9 @@ impl Sequencer {
     }
 
     /// Whether paused writers must keep waiting. If so, [`Sequencer::merged`] reports when to check again.
-    pub fn wait_on(&self) -> bool {
+    pub fn must_keep_waiting(&self) -> bool {
         self.waited_for.store(true, Ordering::SeqCst);
-        self.behind_bytes.load(Ordering::SeqCst) > BEHIND_BYTES / 2 || self.held.load(Ordering::SeqCst)
+        self.unmerged_bytes.load(Ordering::SeqCst) > BEHIND_BYTES / 2 || self.held.load(Ordering::SeqCst)
     }
 }
 
@@ -171,7 +171,7 @@ impl Log {
     }
 
     /// Turns the log on or off. Turning it off drops the open batch, so the caller must close it first to keep it.
-    pub fn turn(&mut self, on: bool) {
+    pub fn set_enabled(&mut self, on: bool) {
         self.on = on;
         if !on {
             self.open = LogBatch::default();
@@ -253,7 +253,7 @@ impl Log {
         let mut batch = Box::new(std::mem::take(&mut self.open));
         // A busy shard usually writes about as much as in the previous tick.
         self.open.bytes.reserve(keep.min(batch.bytes.len()));
-        sequencer.behind_bytes.fetch_add(batch.bytes.len(), Ordering::Relaxed);
+        sequencer.unmerged_bytes.fetch_add(batch.bytes.len(), Ordering::Relaxed);
         batch.number = sequencer.next.fetch_add(1, Ordering::SeqCst);
         Some(batch)
     }
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn a_block_is_framed_where_it_is_more_than_one_command() {
         let mut log = Log::default();
-        log.turn(true);
+        log.set_enabled(true);
         log.begin_block(LogBlock::default());
         log.enter(1, |batch| batch.words(0, &[b"DEL", b"a"]));
         let block = log.leave_block();
@@ -329,21 +329,21 @@ mod tests {
     #[test]
     fn a_block_that_outlives_the_log_is_not_in_the_next_one() {
         let (mut log, sequencer) = (Log::default(), Sequencer::default());
-        log.turn(true);
+        log.set_enabled(true);
         log.begin_block(LogBlock::default());
         log.enter(1, |batch| batch.words(0, &[b"PUBLISH", b"a", b"b"]));
         let block = log.leave_block();
-        log.turn(false);
+        log.set_enabled(false);
         log.enter_block(block);
-        log.turn(true);
+        log.set_enabled(true);
         assert!(log.close(&sequencer).is_none());
     }
 
     #[test]
-    fn what_is_held_keeps_its_place_behind_the_release() {
+    fn held_writes_keep_their_order_after_release() {
         let sequencer = Sequencer::default();
         let mut logs = [Log::default(), Log::default()];
-        logs.iter_mut().for_each(|log| log.turn(true));
+        logs.iter_mut().for_each(|log| log.set_enabled(true));
         logs[0].hold();
         logs[0].enter(1, |batch| batch.words(0, &[b"DEL", b"a"]));
         assert!(logs[0].close(&sequencer).is_none());
@@ -359,16 +359,16 @@ mod tests {
     fn writers_wait_until_half_is_merged() {
         let sequencer = Sequencer::default();
         let mut log = Log::default();
-        log.turn(true);
+        log.set_enabled(true);
         let part = vec![b'x'; BEHIND_BYTES / 4];
         for _ in 0..5 {
             log.enter(1, |batch| batch.append(0, &part));
             assert!(log.close(&sequencer).is_some());
         }
-        assert!(sequencer.is_behind() && sequencer.wait_on());
+        assert!(sequencer.must_pause_writers() && sequencer.must_keep_waiting());
         assert!(!sequencer.merged(part.len()) && !sequencer.merged(part.len()));
-        assert!(!sequencer.is_behind() && sequencer.wait_on());
+        assert!(!sequencer.must_pause_writers() && sequencer.must_keep_waiting());
         assert!(sequencer.merged(part.len()), "a shard is waiting");
-        assert!(!sequencer.wait_on());
+        assert!(!sequencer.must_keep_waiting());
     }
 }

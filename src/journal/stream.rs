@@ -35,7 +35,7 @@ pub enum CutAt {
 }
 
 /// The candidate positions of a cut that has been requested but not yet located.
-struct Awaited {
+struct PendingCut {
     /// The number of the batch at `begins[0]`.
     number: u64,
     /// The start offset of each batch merged since the request.
@@ -60,7 +60,7 @@ pub struct Stream {
     live: bool,
     /// The stream's current database; `None` forces a SELECT before the next command.
     selected: Option<u16>,
-    awaited: Option<Awaited>,
+    awaited: Option<PendingCut>,
     /// Batch bytes merged since the last [`Stream::take_merged`].
     merged: usize,
     /// For each follower, the offset from which it needs the stream.
@@ -187,7 +187,7 @@ impl Stream {
             self.live = false;
         }
         self.awaited =
-            Some(Awaited { number: self.merge.next_number(), begins: Vec::new(), from: self.offset(), at: None });
+            Some(PendingCut { number: self.merge.next_number(), begins: Vec::new(), from: self.offset(), at: None });
     }
 
     /// Records where the snapshot was taken. Returns the offset if already known; otherwise [`Stream::push`] returns
@@ -224,7 +224,7 @@ impl Stream {
     }
 
     /// Cancels the awaited cut.
-    pub fn no_cut(&mut self) {
+    pub fn cancel_cut(&mut self) {
         self.awaited = None;
         if !self.live && !self.is_followed() {
             self.backlog = None;
@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slowest_follower_decides_what_is_kept() {
+    fn the_slowest_follower_limits_trimming() {
         let mut stream = Stream::new(random_hex(), 0);
         stream.append(b"nobody follows");
         assert_eq!(stream.offset(), 0);

@@ -33,7 +33,7 @@ impl Keyspace {
     pub fn new_for_borrowed(&self) -> Keyspace {
         let mut borrowed = Keyspace::new(0..SLOTS, self.tables.len(), 0);
         borrowed.hasher = self.hasher.clone();
-        borrowed.changes.record(true);
+        borrowed.changes.set_recording(true);
         borrowed
     }
 
@@ -49,7 +49,7 @@ impl Keyspace {
             return Borrowed::None;
         }
         if changes {
-            self.away[db] += 1;
+            self.checked_out[db] += 1;
             Borrowed::Moved(self.remove(db, place, hash))
         } else {
             *self.lent.entry((db, hash.hash)).or_default() += 1;
@@ -58,9 +58,9 @@ impl Keyspace {
     }
 
     /// Checks in a key that was checked out for writing. `visit` is its current entry, or `Borrowed::None` if it was
-    /// deleted. `was_there` is whether the key existed at checkout.
+    /// deleted. `was_moved` is whether the key existed at checkout.
     pub fn check_in(&mut self, db: usize, hash: KeyHash, visit: Borrowed, was_there: bool) {
-        self.away[db] -= usize::from(was_there);
+        self.checked_out[db] -= usize::from(was_there);
         if let Borrowed::Moved(mut entry) = visit {
             // The mark may belong to a snapshot that has since ended.
             entry.set_mark(0);
@@ -136,13 +136,13 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Expiry, NewStr, Policy, StrRef, What};
+    use super::super::{Expiry, NewStr, Policy, StrRef, ChangeKind};
     use super::*;
 
     const NOW_MS: u64 = 1_000_000;
 
     /// Returns two shards that split the slots, and the first shard's keyspace of borrowed keys.
-    fn cores() -> (Keyspace, Keyspace, Keyspace) {
+    fn shards() -> (Keyspace, Keyspace, Keyspace) {
         let one = Keyspace::new(0..SLOTS / 2, 2, 7);
         let two = Keyspace::new(SLOTS / 2..SLOTS, 2, 7);
         let borrowed = one.new_for_borrowed();
@@ -155,8 +155,8 @@ mod tests {
 
     /// `foo` belongs to the second shard, `bar` to the first.
     #[test]
-    fn a_moved_entry_is_changed_abroad_and_comes_back() {
-        let (mut one, mut two, mut borrowed) = cores();
+    fn a_moved_entry_is_changed_by_the_borrower_and_returned() {
+        let (mut one, mut two, mut borrowed) = shards();
         let policy = Policy::default();
         set(&mut two, b"foo", b"old", Expiry::None);
         let hash = two.hasher().hash(b"foo");
@@ -178,8 +178,8 @@ mod tests {
 
     /// Changes to a borrowed key are recorded for its owner even if no client watches keys on the executing shard.
     #[test]
-    fn every_change_of_a_visitor_is_noted() {
-        let (mut one, two, mut borrowed) = cores();
+    fn every_change_of_a_borrowed_key_is_recorded() {
+        let (mut one, two, mut borrowed) = shards();
         let hash = two.hasher().hash(b"foo");
         let policy = Policy::default();
         borrowed.insert_borrowed(0, hash, Borrowed::None, true);
@@ -193,7 +193,7 @@ mod tests {
         for (number, change) in changes.iter().enumerate() {
             change(&mut one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed));
             let taken = borrowed.changes.take();
-            let modified = taken.iter().filter(|(change, _)| change.what == What::Modified);
+            let modified = taken.iter().filter(|(change, _)| change.what == ChangeKind::Modified);
             let noted: Vec<KeyHash> = modified.map(|(change, _)| change.hash).collect();
             assert_eq!(noted, [hash], "change {number}");
         }
@@ -214,15 +214,15 @@ mod tests {
 
     /// `foo` belongs to the second shard. Changes that the first shard makes without claiming the key are discarded.
     #[test]
-    fn keys_that_were_not_claimed_are_out_of_reach() {
-        let (mut one, mut two, mut borrowed) = cores();
+    fn changes_to_unclaimed_keys_are_discarded() {
+        let (mut one, mut two, mut borrowed) = shards();
         let policy = Policy::default();
         set(&mut two, b"foo", b"value", Expiry::None);
         let hash = two.hasher().hash(b"foo");
         change_all(&mut one.view(0, NOW_MS, &policy), b"foo");
-        assert!(one.has_strays() && !one.has_strays());
+        assert!(one.take_had_strays() && !one.take_had_strays());
         change_all(&mut one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed), b"foo");
-        assert!(one.has_strays());
+        assert!(one.take_had_strays());
         // Keys claimed for reading: one exists and one does not.
         borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", NOW_MS, false), false);
         let absent = two.hasher().hash(b"{foo}2");
@@ -231,22 +231,22 @@ mod tests {
             let mut view = one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed);
             assert_eq!(view.exists(key), key == b"foo");
             change_all(&mut view, key);
-            assert!(one.has_strays());
+            assert!(one.take_had_strays());
         }
         assert!(matches!(borrowed.remove_borrowed(0, absent, b"{foo}2"), Borrowed::None));
         // The owner cannot modify a lent key either.
         change_all(&mut two.view(0, NOW_MS, &policy), b"foo");
-        assert!(two.has_strays());
+        assert!(two.take_had_strays());
         assert!(matches!(borrowed.remove_borrowed(0, hash, b"foo"), Borrowed::Lent(_)));
         two.end_lending(0, hash, b"foo");
         assert_eq!((one.len(0), borrowed.len(0), two.len(0)), (0, 0, 1));
         assert!(matches!(two.view(0, NOW_MS, &policy).string(b"foo"), Ok(Some(StrRef::Inline(b"value")))));
-        assert!(!two.has_strays());
+        assert!(!two.take_had_strays());
     }
 
     #[test]
-    fn a_lent_entry_stays_whatever_expires_or_is_evicted() {
-        let (mut one, mut two, mut borrowed) = cores();
+    fn a_lent_entry_is_neither_expired_nor_evicted() {
+        let (mut one, mut two, mut borrowed) = shards();
         let policy = Policy { kind: super::super::PolicyKind::AllKeysRandom, ..Policy::default() };
         set(&mut two, b"foo", b"value", Expiry::AtMs(NOW_MS + 1));
         let hash = two.hasher().hash(b"foo");

@@ -26,7 +26,7 @@ pub enum EventClass {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum ChangeKind {
     /// The key was created or deleted, or its value or expiry changed.
     Modified,
     /// A keyspace event with its class and name.
@@ -38,7 +38,7 @@ pub enum What {
 pub struct Change {
     pub db: u16,
     pub hash: KeyHash,
-    pub what: What,
+    pub what: ChangeKind,
     key_at: usize,
     key_length: usize,
 }
@@ -57,7 +57,7 @@ pub struct Changes {
 
 impl Changes {
     /// Turns recording on or off. Existing records are kept.
-    pub fn record(&mut self, on: bool) {
+    pub fn set_recording(&mut self, on: bool) {
         self.recording = on;
     }
 
@@ -78,7 +78,7 @@ impl Changes {
 
     /// Records a change if recording is on.
     #[inline]
-    pub fn note(&mut self, db: usize, hash: KeyHash, key: &[u8], what: What) {
+    pub fn note(&mut self, db: usize, hash: KeyHash, key: &[u8], what: ChangeKind) {
         if self.recording {
             self.push(db as u16, hash, key, what);
         }
@@ -87,14 +87,14 @@ impl Changes {
     /// Records the eviction of a key.
     pub fn note_evicted(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
         let before = memory::thread_bytes();
-        self.note(db, hash, key, What::Modified);
-        self.note(db, hash, key, What::Event(EventClass::Evicted, "evicted"));
+        self.note(db, hash, key, ChangeKind::Modified);
+        self.note(db, hash, key, ChangeKind::Event(EventClass::Evicted, "evicted"));
         self.uncounted.add_since(before);
     }
 
     /// Records a change even if recording is off.
     #[cold]
-    pub fn push(&mut self, db: u16, hash: KeyHash, key: &[u8], what: What) {
+    pub fn push(&mut self, db: u16, hash: KeyHash, key: &[u8], what: ChangeKind) {
         self.list.push(Change { db, hash, what, key_at: self.keys.len(), key_length: key.len() });
         self.keys.extend_from_slice(key);
     }

@@ -14,7 +14,7 @@ use super::hash::KeyHash;
 use super::space::Keyspace;
 
 /// Identifies a key by database and hash.
-type Name = (usize, u64);
+type KeyId = (usize, u64);
 
 /// The access rights to a borrowed key.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ struct Claim {
 
 /// The keys currently borrowed from other shards, whether or not they exist.
 #[derive(Debug, Default)]
-pub struct Claims(HashMap<Name, Claim>);
+pub struct Claims(HashMap<KeyId, Claim>);
 
 impl Claims {
     pub fn add(&mut self, db: usize, hash: KeyHash, changes: bool) {
@@ -57,14 +57,14 @@ impl Claims {
 /// Scratch space for a command's accesses to keys that it may not touch.
 #[derive(Debug)]
 pub struct Strays {
-    names: HashSet<Name>,
+    names: HashSet<KeyId>,
     space: Keyspace,
 }
 
 impl Keyspace {
     /// Returns whether the last command made a stray access, and discards the scratch keyspace.
     #[inline]
-    pub fn has_strays(&mut self) -> bool {
+    pub fn take_had_strays(&mut self) -> bool {
         self.strays.is_some() && self.strays.take().is_some()
     }
 

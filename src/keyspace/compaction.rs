@@ -5,10 +5,10 @@
 //! miss entries that are inserted, or moved by a split, during the pass.
 
 use super::Keyspace;
-use crate::base::memory::Moves;
+use crate::base::memory::DefragStats;
 
 /// Limit on the bytes moved per step. A step can exceed it by one part of a value.
-const MOVED_A_STEP: usize = 256 << 10;
+const MAX_MOVED_BYTES_PER_STEP: usize = 256 << 10;
 
 /// The cursor of a defragmentation pass.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Compaction {
     bucket: usize,
     /// Cursor within the current entry's value.
     within: u64,
-    moves: Moves,
+    moves: DefragStats,
 }
 
 impl Compaction {
@@ -32,13 +32,13 @@ impl Keyspace {
     /// Advances the pass by `budget` entries, elements and segments, overshooting by at most one segment of elements.
     /// Returns whether work remains.
     pub fn compact_some(&mut self, walk: &mut Compaction, budget: usize) -> bool {
-        let enough = Moves { seen: walk.moves.seen + budget, bytes: walk.moves.bytes + MOVED_A_STEP };
-        let is_enough = |moves: &Moves| moves.seen >= enough.seen || moves.bytes >= enough.bytes;
+        let enough = DefragStats { seen: walk.moves.seen + budget, bytes: walk.moves.bytes + MAX_MOVED_BYTES_PER_STEP };
+        let is_enough = |moves: &DefragStats| moves.seen >= enough.seen || moves.bytes >= enough.bytes;
         while let Some(table) = self.tables.get_mut(walk.db) {
             if is_enough(&walk.moves) {
                 return true;
             }
-            let (number, last) = table.segment_at(table.nearest(walk.position));
+            let (number, last) = table.segment_at(table.clamp_position(walk.position));
             while let Some(entry) = table.segment_mut(number).get_mut(walk.bucket) {
                 if is_enough(&walk.moves) {
                     return true;
@@ -47,7 +47,7 @@ impl Keyspace {
                 walk.bucket += usize::from(walk.within == 0);
             }
             (walk.bucket, walk.within) = (0, 0);
-            match table.behind(last) {
+            match table.position_after(last) {
                 Some(next) => walk.position = next,
                 None => (walk.db, walk.position) = (walk.db + 1, 0),
             }
@@ -59,12 +59,12 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Expiry, Held, NewCollection, NewStr, Policy, StrRef, ValueRef};
+    use super::super::{Expiry, CollectionRef, NewCollection, NewStr, Policy, StrRef, ValueRef};
     use super::*;
     use crate::base::memory;
     use crate::slots::SLOTS;
     use crate::types::hash::{Hash, Ttl};
-    use crate::types::list::{List, PlainEnds, Side};
+    use crate::types::list::{List, CompressDepth, Side};
     use crate::types::set::Set;
     use crate::types::zset::Zset;
     use crate::types::{Collection, Object};
@@ -85,7 +85,7 @@ mod tests {
         let name = |n: usize| format!("key:{n}").into_bytes();
         let text = |n: usize, at: u64| format!("element {at} of {n}").into_bytes();
         for n in 0..LISTS {
-            let mut list = List::new(PlainEnds::All);
+            let mut list = List::new(CompressDepth::All);
             (0..ELEMENTS as u64).for_each(|at| list.push(Side::Back, &text(n, at)));
             space.view(0, 0, &policy).set_full(&name(n), list);
         }
@@ -102,7 +102,7 @@ mod tests {
         drop(copy);
         for n in (0..LISTS).filter(kept) {
             let mut view = space.view(0, 0, &policy);
-            let Ok(Some(Held::Full(list))) = view.collection::<List>(&name(n)) else { panic!("a large list") };
+            let Ok(Some(CollectionRef::Full(list))) = view.collection::<List>(&name(n)) else { panic!("a large list") };
             let mut at = 0;
             list.range(Side::Front, 0, u64::MAX, |item| {
                 assert_eq!(item.text(&mut Default::default()), text(n, at));
@@ -152,7 +152,7 @@ mod tests {
 
     /// Values of every encoding and size keep their contents, and few remain on sparse pages.
     #[test]
-    fn what_is_left_moves_together() {
+    fn remaining_entries_are_compacted() {
         const KEYS: usize = 20_000;
         let mut space = Keyspace::new(0..SLOTS, 2, 7);
         let policy = Policy::default();

@@ -30,7 +30,7 @@ use crate::types::extendible::directory_index;
 /// The root doubles only while it has at most 2^(`ROOT_BITS` - 1) children, so it grows to 64 KiB.
 pub const ROOT_BITS: u8 = 14;
 /// Maximum bits of the root, however narrow the range in use. This caps the root at 1 MiB if the range later widens.
-const MOST_ROOT_BITS: u8 = 18;
+const MAX_ROOT_BITS: u8 = 18;
 /// Maximum bits of a level below the root: 16 KiB of children.
 const LEVEL_BITS: u8 = 12;
 
@@ -65,13 +65,13 @@ impl Level {
     }
 
     /// Returns the number of position bits resolved by this level and those above it.
-    fn reach(&self) -> u8 {
+    fn resolved_bits(&self) -> u8 {
         self.used + self.bits
     }
 
     /// Returns the range of children occupied by the segment of the given depth at `position`.
     fn span(&self, position: u64, depth: u8) -> Range<usize> {
-        let free = (self.reach() - depth).min(self.bits);
+        let free = (self.resolved_bits() - depth).min(self.bits);
         let first = self.place(position) >> free << free;
         let end = (first + (1 << free)).min(self.start + self.children.len());
         first.max(self.start) - self.start..end - self.start
@@ -101,7 +101,7 @@ impl Level {
 }
 
 /// The location of a segment in the directory.
-struct Spot {
+struct Location {
     level: u32,
     parent: u32,
     segment: u32,
@@ -152,13 +152,13 @@ impl Directory {
         child
     }
 
-    fn spot(&self, position: u64) -> Spot {
+    fn locate(&self, position: u64) -> Location {
         let (mut parent, mut level) = (ROOT, ROOT);
         loop {
             let here = self.level(level);
             let child = here.children[here.index(position)];
             if child & DIRECTORY_BIT == 0 {
-                return Spot { level, parent, segment: child };
+                return Location { level, parent, segment: child };
             }
             parent = level;
             level = child & !DIRECTORY_BIT;
@@ -182,7 +182,7 @@ impl Directory {
     fn may_double(&self, number: u32) -> bool {
         let level = self.level(number);
         if number == ROOT {
-            let has_room = level.children.len() <= 1 << (ROOT_BITS - 1) && level.bits < MOST_ROOT_BITS;
+            let has_room = level.children.len() <= 1 << (ROOT_BITS - 1) && level.bits < MAX_ROOT_BITS;
             return has_room && self.levels.len() == 0;
         }
         level.bits < LEVEL_BITS
@@ -197,9 +197,9 @@ impl Directory {
     /// Splits the segment at `position`: its positions that have `bit` set go to segment `upper`. `bit` counts from the
     /// most significant bit, and is the first bit in which the segment's positions differ.
     pub fn split(&mut self, position: u64, bit: u8, upper: u32) {
-        let spot = self.spot(position);
+        let spot = self.locate(position);
         let mut number = spot.level;
-        while self.level(number).reach() <= bit {
+        while self.level(number).resolved_bits() <= bit {
             if !self.may_double(number) {
                 number = self.add_level(number, position, spot.segment);
             }
@@ -208,14 +208,14 @@ impl Directory {
         let level = self.level_mut(number);
         let span = level.span(position | 1 << (63 - bit), bit + 1);
         level.children[span].fill(upper);
-        if level.reach() == bit + 1 {
+        if level.resolved_bits() == bit + 1 {
             level.deepest += 2;
         }
     }
 
     /// Replaces the child at `position` with a new level that contains only `segment`.
     fn add_level(&mut self, number: u32, position: u64, segment: u32) -> u32 {
-        let reach = self.level(number).reach();
+        let reach = self.level(number).resolved_bits();
         let added = self.levels.insert(Level::leaf(segment, reach));
         assert!(added < DIRECTORY_BIT, "too many subdirectories");
         let level = self.level_mut(number);
@@ -236,19 +236,19 @@ impl Directory {
 
     /// Returns the merge candidate for the segment of the given depth at `position`.
     pub fn neighbour(&mut self, position: u64, depth: u8) -> Neighbour {
-        self.drop_level_of_one(position, depth);
+        self.collapse_single_segment_level(position, depth);
         if depth == 0 {
             return Neighbour::None;
         }
-        let level = self.level(self.spot(position).level);
+        let level = self.level(self.locate(position).level);
         let beside = (position ^ 1 << (64 - depth)).clamp(self.first, self.last);
         let other = level.children[level.index(beside)];
         if other & DIRECTORY_BIT == 0 { Neighbour::Segment(other) } else { Neighbour::Directory }
     }
 
     /// Replaces a level that contains a single segment with that segment.
-    fn drop_level_of_one(&mut self, position: u64, depth: u8) {
-        let spot = self.spot(position);
+    fn collapse_single_segment_level(&mut self, position: u64, depth: u8) {
+        let spot = self.locate(position);
         if spot.level == ROOT || self.level(spot.level).used < depth {
             return;
         }
@@ -268,11 +268,11 @@ impl Directory {
     /// Points all children of two merged buddies to `merged`. Both had depth `before`, which is above 0, and the result
     /// has depth `depth`.
     pub fn merge(&mut self, position: u64, before: u8, depth: u8, merged: u32) {
-        let number = self.spot(position).level;
+        let number = self.locate(position).level;
         let level = self.level_mut(number);
         let span = level.span(position, depth);
         level.children[span].fill(merged);
-        if level.reach() == before {
+        if level.resolved_bits() == before {
             level.deepest -= 2;
             self.halve_while_possible(number);
         }

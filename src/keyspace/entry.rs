@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
-use form::{Encoding, Shaped};
+use form::{Encoding, StoredValue};
 use layout::{Lengths, Shape, layout};
 pub use lent::Lent;
 
@@ -76,7 +76,7 @@ unsafe impl Send for Entry {}
 impl Entry {
     /// Creates a string entry. `tag` is the key's 14 hash bits, and `clock` is its 24-bit access clock.
     pub fn new(tag: u16, key: &[u8], value: NewStr<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
-        Self::shaped(tag, key, Shaped::of(value), expire_at_ms, clock)
+        Self::from_stored(tag, key, StoredValue::of(value), expire_at_ms, clock)
     }
 
     /// Creates a collection entry. `tag` is the key's 14 hash bits, and `clock` is its 24-bit access clock.
@@ -87,14 +87,14 @@ impl Entry {
         expire_at_ms: Option<u64>,
         clock: u32,
     ) -> Self {
-        Self::shaped(tag, key, value.into(), expire_at_ms, clock)
+        Self::from_stored(tag, key, value.into(), expire_at_ms, clock)
     }
 
     #[inline]
-    fn shaped(tag: u16, key: &[u8], value: Shaped<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
+    fn from_stored(tag: u16, key: &[u8], value: StoredValue<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
         assert!(u32::try_from(key.len()).is_ok(), "key too long: {} bytes", key.len());
         let lengths = Lengths::new(key.len(), value.inline_length());
-        let shape = Shape::new(lengths, expire_at_ms.is_some(), value.form());
+        let shape = Shape::new(lengths, expire_at_ms.is_some(), value.encoding());
         let layout = layout(shape.size);
         // SAFETY: the layout is not empty.
         let block = unsafe { alloc::alloc(layout) };
@@ -276,15 +276,15 @@ impl Entry {
             return;
         }
         let large = matches!(self.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES);
-        if large && let Shaped::Growing(text) = self.take_value() {
-            self.replace(Shaped::Shared(text.freeze()), self.has_expiry());
+        if large && let StoredValue::Growing(text) = self.take_value() {
+            self.replace(StoredValue::Shared(text.freeze()), self.has_expiry());
         }
     }
 
     /// Replaces the value and expiry with those of a string. Reuses the block if the size class is unchanged.
     #[inline]
     pub fn assign(&mut self, value: NewStr<'_>, expire_at_ms: Option<u64>) {
-        self.replace(Shaped::of(value), expire_at_ms.is_some());
+        self.replace(StoredValue::of(value), expire_at_ms.is_some());
         self.write_expiry(expire_at_ms);
     }
 
@@ -315,20 +315,20 @@ impl Entry {
         }
         if Encoding::of(word) != Encoding::Growing {
             let text = match self.take_value() {
-                Shaped::Int(number) => zero_extended(itoa::Buffer::new().format(number).as_bytes(), min_length),
-                Shaped::Inline(text) => zero_extended(text, min_length),
-                Shaped::InlineOwned(text) => zero_extended(&text, min_length),
-                Shaped::Growing(text) => text,
-                Shaped::Shared(text) => match text.try_into_mut() {
+                StoredValue::Int(number) => zero_extended(itoa::Buffer::new().format(number).as_bytes(), min_length),
+                StoredValue::Inline(text) => zero_extended(text, min_length),
+                StoredValue::InlineOwned(text) => zero_extended(&text, min_length),
+                StoredValue::Growing(text) => text,
+                StoredValue::Shared(text) => match text.try_into_mut() {
                     Ok(text) => text,
                     Err(shared) => zero_extended(&shared, min_length),
                 },
-                Shaped::Packed(kind, _) | Shaped::PackedOwned(kind, _) => {
+                StoredValue::Packed(kind, _) | StoredValue::PackedOwned(kind, _) => {
                     unreachable!("a {} is changed as a string", kind.name())
                 }
-                Shaped::Object(object) => unreachable!("a {} is changed as a string", object.kind().name()),
+                StoredValue::Object(object) => unreachable!("a {} is changed as a string", object.kind().name()),
             };
-            self.replace(Shaped::Growing(text), self.has_expiry());
+            self.replace(StoredValue::Growing(text), self.has_expiry());
         }
         let shape = self.shape();
         // SAFETY: the encoding is `Growing` here, so the value is a `BytesMut`, and `&mut self` makes the reference
@@ -356,16 +356,16 @@ impl Entry {
     pub fn duplicate(&mut self) -> Entry {
         self.share();
         let value = match self.value() {
-            ValueRef::Str(StrRef::Int(number)) => Shaped::Int(number),
+            ValueRef::Str(StrRef::Int(number)) => StoredValue::Int(number),
             ValueRef::Str(StrRef::Inline(text)) if Encoding::of(self.word()) == Encoding::Inline => {
-                Shaped::Inline(text)
+                StoredValue::Inline(text)
             }
-            ValueRef::Str(StrRef::Inline(text)) => Shaped::Growing(text.into()),
-            ValueRef::Str(StrRef::Shared(text)) => Shaped::Shared(text.clone()),
-            ValueRef::Packed(kind, bytes) => Shaped::Packed(kind, bytes),
-            ValueRef::Object(object) => Shaped::Object(Box::new(object.clone())),
+            ValueRef::Str(StrRef::Inline(text)) => StoredValue::Growing(text.into()),
+            ValueRef::Str(StrRef::Shared(text)) => StoredValue::Shared(text.clone()),
+            ValueRef::Packed(kind, bytes) => StoredValue::Packed(kind, bytes),
+            ValueRef::Object(object) => StoredValue::Object(Box::new(object.clone())),
         };
-        let mut copy = Self::shaped(self.tag(), self.key(), value, self.expire_at_ms(), self.clock());
+        let mut copy = Self::from_stored(self.tag(), self.key(), value, self.expire_at_ms(), self.clock());
         copy.set_word(copy.word() | self.word() & CHANGED);
         copy
     }
@@ -373,13 +373,13 @@ impl Entry {
     /// Consumes the entry and returns its value.
     pub fn into_value(mut self) -> Value {
         match self.take_value() {
-            Shaped::Int(number) => Value::Int(number),
-            Shaped::Inline(text) => Value::Str(Bytes::copy_from_slice(text)),
-            Shaped::InlineOwned(text) | Shaped::Shared(text) => Value::Str(text),
-            Shaped::Growing(text) => Value::Str(text.freeze()),
-            Shaped::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
-            Shaped::PackedOwned(kind, bytes) => Value::Packed(kind, bytes),
-            Shaped::Object(object) => Value::Object(object),
+            StoredValue::Int(number) => Value::Int(number),
+            StoredValue::Inline(text) => Value::Str(Bytes::copy_from_slice(text)),
+            StoredValue::InlineOwned(text) | StoredValue::Shared(text) => Value::Str(text),
+            StoredValue::Growing(text) => Value::Str(text.freeze()),
+            StoredValue::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
+            StoredValue::PackedOwned(kind, bytes) => Value::Packed(kind, bytes),
+            StoredValue::Object(object) => Value::Object(object),
         }
     }
 
@@ -434,7 +434,7 @@ impl Entry {
     }
 
     /// Moves the value out, leaving an empty inline value and shrinking the block to fit.
-    fn take_value(&mut self) -> Shaped<'static> {
+    fn take_value(&mut self) -> StoredValue<'static> {
         self.assert_not_lent();
         let shape = self.shape();
         // SAFETY: each arm moves out the type that the encoding specifies, and `forget_value` then marks the value as
@@ -442,19 +442,19 @@ impl Entry {
         unsafe {
             let value = self.block().add(shape.value_at);
             let taken = match Encoding::of(self.word()) {
-                Encoding::Int => Shaped::Int(value.cast::<i64>().read_unaligned()),
+                Encoding::Int => StoredValue::Int(value.cast::<i64>().read_unaligned()),
                 Encoding::Inline => {
                     let text = std::slice::from_raw_parts(value, shape.size - shape.value_at);
-                    Shaped::InlineOwned(Bytes::copy_from_slice(text))
+                    StoredValue::InlineOwned(Bytes::copy_from_slice(text))
                 }
-                Encoding::Shared => Shaped::Shared(value.cast::<Bytes>().read()),
-                Encoding::Growing => Shaped::Growing(value.cast::<BytesMut>().read()),
+                Encoding::Shared => StoredValue::Shared(value.cast::<Bytes>().read()),
+                Encoding::Growing => StoredValue::Growing(value.cast::<BytesMut>().read()),
                 form @ (Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash) => {
                     let bytes = std::slice::from_raw_parts(value, shape.size - shape.value_at);
-                    Shaped::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
+                    StoredValue::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
                 }
                 Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
-                    Shaped::Object(Box::from_raw(value.cast::<*mut Object>().read_unaligned()))
+                    StoredValue::Object(Box::from_raw(value.cast::<*mut Object>().read_unaligned()))
                 }
             };
             self.forget_value(shape);
@@ -471,19 +471,19 @@ impl Entry {
         // SAFETY: the block shrinks to the header and key, and the header is rewritten to match.
         unsafe {
             self.resize_block(shape.size, empty.size);
-            self.write_value(empty, Shaped::Inline(&[]));
+            self.write_value(empty, StoredValue::Inline(&[]));
         }
     }
 
     /// Replaces the value, and adds or removes the expiry field. If the field is added, the caller must write it.
     #[inline]
-    fn replace(&mut self, value: Shaped<'_>, with_expiry: bool) {
+    fn replace(&mut self, value: StoredValue<'_>, with_expiry: bool) {
         self.assert_not_lent();
         let old = self.shape();
         let Some(lengths) = old.lengths.with_value(value.inline_length()) else {
-            return self.make_anew(value, with_expiry);
+            return self.reallocate_wide(value, with_expiry);
         };
-        let new = Shape::new(lengths, with_expiry, value.form());
+        let new = Shape::new(lengths, with_expiry, value.encoding());
         // SAFETY: the old value is dropped once. The block fits the larger shape while the key moves, and has the new
         // shape when the header is written.
         unsafe {
@@ -505,9 +505,9 @@ impl Entry {
 
     /// Replaces the value by reallocating the entry with a wide header.
     #[cold]
-    fn make_anew(&mut self, value: Shaped<'_>, with_expiry: bool) {
+    fn reallocate_wide(&mut self, value: StoredValue<'_>, with_expiry: bool) {
         let expire_at_ms = with_expiry.then(|| self.expire_at_ms().unwrap_or_default());
-        let mut wide = Self::shaped(self.tag(), self.key(), value, expire_at_ms, self.clock());
+        let mut wide = Self::from_stored(self.tag(), self.key(), value, expire_at_ms, self.clock());
         wide.set_mark(self.mark());
         *self = wide;
     }
@@ -561,24 +561,24 @@ impl Entry {
     /// # Safety
     /// The block matches `shape`, which was computed for this value, and holds no value that owns memory.
     #[inline]
-    unsafe fn write_value(&mut self, shape: Shape, value: Shaped<'_>) {
-        let word = self.word() & (CLOCK_MASK | MARK_MASK) | (value.form() as u32) << Encoding::SHIFT;
+    unsafe fn write_value(&mut self, shape: Shape, value: StoredValue<'_>) {
+        let word = self.word() & (CLOCK_MASK | MARK_MASK) | (value.encoding() as u32) << Encoding::SHIFT;
         self.set_word(word);
         // SAFETY: guaranteed by the caller. The shape aligns the offset for a `Bytes` or `BytesMut`.
         unsafe {
             shape.lengths.write(self.block());
             let at = self.block().add(shape.value_at);
             match value {
-                Shaped::Int(number) => at.cast::<i64>().write_unaligned(number),
-                Shaped::Inline(text) | Shaped::Packed(_, text) => {
+                StoredValue::Int(number) => at.cast::<i64>().write_unaligned(number),
+                StoredValue::Inline(text) | StoredValue::Packed(_, text) => {
                     ptr::copy_nonoverlapping(text.as_ptr(), at, text.len())
                 }
-                Shaped::InlineOwned(text) | Shaped::PackedOwned(_, text) => {
+                StoredValue::InlineOwned(text) | StoredValue::PackedOwned(_, text) => {
                     ptr::copy_nonoverlapping(text.as_ptr(), at, text.len())
                 }
-                Shaped::Object(object) => at.cast::<*mut Object>().write_unaligned(Box::into_raw(object)),
-                Shaped::Shared(text) => at.cast::<Bytes>().write(text),
-                Shaped::Growing(text) => at.cast::<BytesMut>().write(text),
+                StoredValue::Object(object) => at.cast::<*mut Object>().write_unaligned(Box::into_raw(object)),
+                StoredValue::Shared(text) => at.cast::<Bytes>().write(text),
+                StoredValue::Growing(text) => at.cast::<BytesMut>().write(text),
             }
         }
     }

@@ -58,7 +58,7 @@ fn encodings_are_those_of_redis() {
 }
 
 #[test]
-fn twenty_and_sixty_four_take_one_block_of_96() {
+fn a_20_byte_key_with_a_64_byte_value_takes_96_bytes() {
     let entry = Entry::new(1, &[b'k'; 20], NewStr::Copy(&[b'v'; 64]), None, 0);
     assert_eq!(entry.heap_bytes(), 96);
     assert_eq!(size_of::<Option<Entry>>(), 8);

@@ -9,7 +9,7 @@
 
 use super::Keyspace;
 use super::entry::Entry;
-use super::hash::{Dice, KeyHash};
+use super::hash::{Rng, KeyHash};
 use super::segment::Segment;
 use super::table::{EntryPlace, Table};
 
@@ -62,7 +62,7 @@ impl PolicyKind {
     }
 
     #[inline]
-    pub fn counts_frequency(self) -> bool {
+    pub fn is_lfu(self) -> bool {
         match self {
             Self::AllKeysLfu | Self::VolatileLfu => true,
             Self::NoEviction | Self::AllKeysLru | Self::AllKeysRandom => false,
@@ -113,7 +113,7 @@ impl Scope {
         }
     }
 
-    fn takes(self, entry: &Entry) -> bool {
+    fn includes(self, entry: &Entry) -> bool {
         match self {
             Self::Nothing => false,
             Self::All => true,
@@ -167,14 +167,14 @@ impl Policy {
     /// Returns the access clock for a new key.
     #[inline]
     pub(super) fn new_clock(&self, now_ms: u64) -> u32 {
-        if self.kind.counts_frequency() { Self::frequency_clock(NEW_FREQUENCY, now_ms) } else { second(now_ms) }
+        if self.kind.is_lfu() { Self::frequency_clock(NEW_FREQUENCY, now_ms) } else { second(now_ms) }
     }
 
     /// Returns the clock value after an access.
     #[inline]
-    pub(super) fn touched(&self, clock: u32, now_ms: u64, dice: &mut Dice) -> u32 {
-        if self.kind.counts_frequency() {
-            let counter = self.raised(self.frequency(clock, now_ms), dice);
+    pub(super) fn touched(&self, clock: u32, now_ms: u64, rng: &mut Rng) -> u32 {
+        if self.kind.is_lfu() {
+            let counter = self.increment_counter(self.frequency(clock, now_ms), rng);
             Self::frequency_clock(counter, now_ms)
         } else {
             second(now_ms)
@@ -198,10 +198,10 @@ impl Policy {
     }
 
     /// Counts one access. The higher the counter, the less likely it is to increase.
-    fn raised(&self, counter: u8, dice: &mut Dice) -> u8 {
+    fn increment_counter(&self, counter: u8, rng: &mut Rng) -> u8 {
         let above = u64::from(counter.saturating_sub(NEW_FREQUENCY));
         let one_in = above * u64::from(self.lfu_log_factor) + 1;
-        let hit = dice.below(one_in as usize) == 0;
+        let hit = rng.below(one_in as usize) == 0;
         counter.saturating_add(u8::from(hit))
     }
 
@@ -212,7 +212,7 @@ impl Policy {
     }
 
     /// Returns whether the entry's clock or expiry is unchanged since it was sampled.
-    fn still_stands(&self, candidate: &Candidate, entry: &Entry, now_ms: u64) -> bool {
+    fn is_candidate_current(&self, candidate: &Candidate, entry: &Entry, now_ms: u64) -> bool {
         match self.kind.order() {
             Order::Idle | Order::Frequency => entry.clock() == candidate.clock,
             Order::Expiry | Order::Random => self.score(entry, now_ms) == candidate.score,
@@ -231,11 +231,11 @@ impl Policy {
 }
 
 /// Number of candidates kept between evictions.
-const POOL: usize = 16;
+const POOL_SIZE: usize = 16;
 /// Maximum samples per segment. Keys with the same hash tag are adjacent, so a sample must span several segments.
-const SAMPLES_OF_A_SEGMENT: usize = 3;
+const SAMPLES_PER_SEGMENT: usize = 3;
 /// Maximum sampling rounds without a valid candidate before eviction gives up until the next call.
-const ROUNDS: usize = 8;
+const MAX_SAMPLING_ROUNDS: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
@@ -264,7 +264,7 @@ impl Sampler {
             return;
         }
         let at = self.pool.partition_point(|known| known.score < candidate.score);
-        if self.pool.len() < POOL {
+        if self.pool.len() < POOL_SIZE {
             self.pool.insert(at, candidate);
         } else if at > 0 {
             self.pool[..at].rotate_left(1);
@@ -306,7 +306,7 @@ impl Keyspace {
             return None;
         }
         let (db, place) = match policy.kind.order() {
-            Order::Random => (0..ROUNDS).find_map(|_| self.pick_any(scope, &is_unlocked))?,
+            Order::Random => (0..MAX_SAMPLING_ROUNDS).find_map(|_| self.pick_any(scope, &is_unlocked))?,
             Order::Idle | Order::Frequency | Order::Expiry => self.pick_best(policy, scope, now_ms, &is_unlocked)?,
         };
         let hash = self.hasher.hash(self.tables[db].entry(place).key());
@@ -324,8 +324,8 @@ impl Keyspace {
             self.sampler.next_db = db + 1;
             let table = &self.tables[db];
             if scope.size(table) > 0 {
-                let number = pick_segment(table, &mut self.dice, scope)?;
-                let bucket = sample(table.segment(number), &mut self.dice, scope).next()?;
+                let number = pick_segment(table, &mut self.rng, scope)?;
+                let bucket = sample(table.segment(number), &mut self.rng, scope).next()?;
                 // A key that is locked, or lent to another shard, cannot be evicted.
                 let place = EntryPlace { segment: number, bucket };
                 let entry = table.entry(place);
@@ -342,7 +342,7 @@ impl Keyspace {
         now_ms: u64,
         is_unlocked: &impl Fn(KeyHash) -> bool,
     ) -> Option<(usize, EntryPlace)> {
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_SAMPLING_ROUNDS {
             for db in 0..self.tables.len() {
                 self.offer_samples(db, policy, scope, now_ms);
             }
@@ -351,7 +351,7 @@ impl Keyspace {
                 let table = &self.tables[db];
                 let Some(place) = table.find_hash(&self.hasher, candidate.hash) else { continue };
                 let entry = table.entry(place);
-                let stands = scope.takes(entry) && policy.still_stands(&candidate, entry, now_ms);
+                let stands = scope.includes(entry) && policy.is_candidate_current(&candidate, entry, now_ms);
                 if stands && !entry.is_lent() && is_unlocked(candidate.hash) {
                     return Some((db, place));
                 }
@@ -363,17 +363,17 @@ impl Keyspace {
     fn offer_samples(&mut self, db: usize, policy: &Policy, scope: Scope, now_ms: u64) {
         let table = &self.tables[db];
         let wanted = policy.samples.max(1).min(scope.size(table));
-        let most = if table.segments() == 1 { wanted } else { SAMPLES_OF_A_SEGMENT };
+        let most = if table.segments() == 1 { wanted } else { SAMPLES_PER_SEGMENT };
         let mut sampled = 0;
         // Each segment in scope yields at least one sample, so the loop terminates.
         while sampled < wanted {
-            let Some(number) = pick_segment(table, &mut self.dice, scope) else { return };
+            let Some(number) = pick_segment(table, &mut self.rng, scope) else { return };
             let segment = table.segment(number);
-            for bucket in sample(segment, &mut self.dice, scope).take(most.min(wanted - sampled)) {
+            for bucket in sample(segment, &mut self.rng, scope).take(most.min(wanted - sampled)) {
                 sampled += 1;
                 let Some(entry) = segment.get(bucket) else { continue };
                 let score = policy.score(entry, now_ms);
-                let full = self.sampler.pool.len() == POOL;
+                let full = self.sampler.pool.len() == POOL_SIZE;
                 if full && self.sampler.pool.first().is_some_and(|worst| worst.score >= score) {
                     continue;
                 }
@@ -385,19 +385,19 @@ impl Keyspace {
 }
 
 /// Picks a segment with at least one key in scope.
-fn pick_segment(table: &Table, dice: &mut Dice, scope: Scope) -> Option<u32> {
-    match table.pick_segment(dice) {
+fn pick_segment(table: &Table, rng: &mut Rng, scope: Scope) -> Option<u32> {
+    match table.pick_segment(rng) {
         Some(number) if scope.has(table.segment(number)) => Some(number),
-        Some(_) | None if scope == Scope::Volatile => table.find_volatile_segment(dice),
-        Some(_) | None => table.walk_to_segment(dice),
+        Some(_) | None if scope == Scope::Volatile => table.find_volatile_segment(rng),
+        Some(_) | None => table.walk_to_segment(rng),
     }
 }
 
 /// Iterates over the buckets in scope, starting at a random one and wrapping around.
-fn sample<'a>(segment: &'a Segment, dice: &mut Dice, scope: Scope) -> impl Iterator<Item = usize> + 'a {
+fn sample<'a>(segment: &'a Segment, rng: &mut Rng, scope: Scope) -> impl Iterator<Item = usize> + 'a {
     let buckets = segment.len();
-    let start = dice.below(buckets);
-    (start..buckets).chain(0..start).filter(move |bucket| segment.get(*bucket).is_some_and(|entry| scope.takes(entry)))
+    let start = rng.below(buckets);
+    (start..buckets).chain(0..start).filter(move |bucket| segment.get(*bucket).is_some_and(|entry| scope.includes(entry)))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ fn evict(space: &mut Keyspace, policy: &Policy, count: usize, now_ms: u64) -> Ve
 }
 
 #[test]
-fn nothing_goes_without_eviction_or_scope() {
+fn nothing_is_evicted_under_noeviction_or_out_of_scope() {
     let mut space = filled(PolicyKind::NoEviction, 100, |_| Expiry::None, |_| 0);
     for kind in [PolicyKind::NoEviction, PolicyKind::VolatileLru, PolicyKind::VolatileRandom, PolicyKind::VolatileTtl] {
         assert!(space.evict_one(&policy(kind), 0, |_| true).is_none());
@@ -49,7 +49,7 @@ fn every_policy_empties_its_scope() {
 }
 
 #[test]
-fn the_idle_go_first() {
+fn idle_keys_are_evicted_first() {
     let kind = PolicyKind::AllKeysLru;
     let mut space = filled(kind, 4000, |_| Expiry::None, |n| n as u64 * 1000);
     let gone = evict(&mut space, &policy(kind), 1000, 4_000_000);
@@ -70,7 +70,7 @@ fn a_candidate_that_is_used_is_spared() {
 }
 
 #[test]
-fn the_first_to_expire_go_first() {
+fn keys_that_expire_soonest_are_evicted_first() {
     let kind = PolicyKind::VolatileTtl;
     let mut space = filled(kind, 4000, |n| Expiry::AtMs(DAY_MS + n as u64), |_| 0);
     let gone = evict(&mut space, &policy(kind), 1000, 0);
@@ -78,7 +78,7 @@ fn the_first_to_expire_go_first() {
 }
 
 #[test]
-fn the_rarely_used_go_first() {
+fn rarely_used_keys_are_evicted_first() {
     let kind = PolicyKind::AllKeysLfu;
     let policy = policy(kind);
     let mut space = filled(kind, 2000, |_| Expiry::None, |_| 0);
@@ -106,16 +106,16 @@ fn clocks_wrap() {
 
 #[test]
 fn the_counter_is_logarithmic() {
-    let mut dice = Dice::new(1);
+    let mut rng = Rng::new(1);
     let policy = policy(PolicyKind::AllKeysLfu);
-    let after = |hits: usize, dice: &mut Dice| (0..hits).fold(NEW_FREQUENCY, |counter, _| policy.raised(counter, dice));
+    let after = |hits: usize, rng: &mut Rng| (0..hits).fold(NEW_FREQUENCY, |counter, _| policy.increment_counter(counter, rng));
     // Redis documents 10, 18, 142 and 255 for 100, 1000, 100 000 and a million hits at factor 10.
-    assert!((7..=13).contains(&after(100, &mut dice)));
-    assert!((14..=22).contains(&after(1000, &mut dice)));
-    assert!((130..=155).contains(&after(100_000, &mut dice)));
-    assert_eq!(after(1_000_000, &mut dice), 255);
+    assert!((7..=13).contains(&after(100, &mut rng)));
+    assert!((14..=22).contains(&after(1000, &mut rng)));
+    assert!((130..=155).contains(&after(100_000, &mut rng)));
+    assert_eq!(after(1_000_000, &mut rng), 255);
     let flat = Policy { lfu_log_factor: 0, ..policy };
-    assert_eq!((0..300).fold(NEW_FREQUENCY, |counter, _| flat.raised(counter, &mut dice)), 255);
+    assert_eq!((0..300).fold(NEW_FREQUENCY, |counter, _| flat.increment_counter(counter, &mut rng)), 255);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! which nothing can be due (`next_due_ms`), and spends one comparison on such a segment (`earliest_ms`).
 
 use super::Keyspace;
-use super::changes::{Changes, EventClass, What};
+use super::changes::{Changes, EventClass, ChangeKind};
 use super::entry::Entry;
 use super::hash::{Hasher, KeyHash};
 use super::segment::NEVER;
@@ -39,7 +39,7 @@ pub enum ExpiryMode {
 }
 
 /// Weight of the previous value in the moving average of stale keys. As in Redis, each cycle contributes 1/20.
-const STALE_MEMORY: u64 = 19;
+const STALE_HISTORY_WEIGHT: u64 = 19;
 /// Maximum entries per database that [`Keyspace::estimate_due`] reads, so that it does not stall a large shard.
 const DUE_SAMPLE_ENTRIES: usize = 8192;
 
@@ -102,7 +102,7 @@ impl Keyspace {
         if looked_at > 0 || progress.complete {
             let share = progress.expired as u64 * 10_000 / looked_at.max(1) as u64;
             let past = self.stats.expired_stale_basis_points;
-            self.stats.expired_stale_basis_points = (past * STALE_MEMORY + share) / (STALE_MEMORY + 1);
+            self.stats.expired_stale_basis_points = (past * STALE_HISTORY_WEIGHT + share) / (STALE_HISTORY_WEIGHT + 1);
         }
         progress
     }
@@ -120,7 +120,7 @@ impl Keyspace {
         if at == 0 {
             table.walk_earliest_ms = NEVER;
         }
-        let at = table.nearest(at);
+        let at = table.clamp_position(at);
         let (number, last) = table.segment_at(at);
         progress.steps += 1;
         let mut earliest = table.segment(number).earliest_ms;
@@ -149,14 +149,14 @@ impl Keyspace {
             }
             progress.expired += due.len();
             let table = &mut self.tables[db];
-            earliest = table.tighten(number);
+            earliest = table.tighten_earliest(number);
             if !due.is_empty() {
-                table.tidy(at);
+                table.shrink_or_merge(at);
             }
         }
         let table = &mut self.tables[db];
         table.walk_earliest_ms = table.walk_earliest_ms.min(earliest);
-        match table.behind(last) {
+        match table.position_after(last) {
             Some(next) => table.walk_at = next,
             None => {
                 // The walk has seen every segment, and its minimum includes the expiries set in the meantime.
@@ -173,13 +173,13 @@ impl Keyspace {
     #[inline]
     pub(super) fn remove_if_due(&mut self, db: usize, place: EntryPlace, now_ms: u64) -> bool {
         match self.tables[db].entry(place).expire_at_ms() {
-            Some(at_ms) if is_due(at_ms, now_ms) => self.meet_due(db, place),
+            Some(at_ms) if is_due(at_ms, now_ms) => self.handle_expired(db, place),
             Some(_) | None => false,
         }
     }
 
     #[cold]
-    fn meet_due(&mut self, db: usize, place: EntryPlace) -> bool {
+    fn handle_expired(&mut self, db: usize, place: EntryPlace) -> bool {
         match self.expiry_mode {
             ExpiryMode::Own => {
                 self.remove_expired(db, place);
@@ -214,8 +214,8 @@ impl Keyspace {
 pub(super) fn note_expired(changes: &mut Changes, hasher: &Hasher, db: usize, key: &[u8]) {
     if changes.is_recording() {
         let hash = hasher.hash(key);
-        changes.note(db, hash, key, What::Modified);
-        changes.note(db, hash, key, What::Event(EventClass::Expired, "expired"));
+        changes.note(db, hash, key, ChangeKind::Modified);
+        changes.note(db, hash, key, ChangeKind::Event(EventClass::Expired, "expired"));
     }
 }
 
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_its_own_is_noted_for_the_log() {
+    fn automatic_removals_are_recorded_for_the_journal() {
         let mut space = filled(3, |n| Expiry::AtMs(1000 + n as u64));
         let policy = Policy { kind: super::super::PolicyKind::AllKeysRandom, ..Policy::default() };
         assert!(!space.view(0, 2000, &policy).exists(b"key:0"));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn borrowed_expire_as_the_executing_core_has_it() {
+    fn borrowed_keys_follow_the_executing_shards_expiry_mode() {
         let mut space = filled(0, |_| Expiry::None);
         let mut other = filled(1, |_| Expiry::AtMs(1000));
         let policy = Policy::default();
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_removes_nothing_by_time() {
+    fn a_replica_does_not_remove_expired_keys() {
         let mut space = filled(2000, |_| Expiry::AtMs(1000));
         let policy = Policy::default();
         let (db, key) = (0, b"key:0");

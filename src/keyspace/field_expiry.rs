@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use super::changes::{EventClass, What};
+use super::changes::{EventClass, ChangeKind};
 use super::entry::Entry;
 use super::expiry::{ExpireProgress, ExpiryMode, is_due};
 use super::hash::KeyHash;
@@ -24,7 +24,7 @@ use crate::types::set::Set;
 use crate::types::{Collection, Object};
 
 /// Maximum expired fields that a command removes from the hash it accesses, in addition to the fields it names.
-pub(super) const FIELDS_ON_THE_WAY: usize = 256;
+pub(super) const MAX_LAZY_EXPIRED_FIELDS: usize = 256;
 
 /// The index of a table's hashes that have expiring fields.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl FieldExpiries {
 
     /// Returns whether any field may have expired by `now_ms`.
     #[inline]
-    pub fn any(&self, now_ms: u64) -> bool {
+    pub fn any_due(&self, now_ms: u64) -> bool {
         is_due(self.earliest_ms, now_ms)
     }
 
@@ -77,7 +77,7 @@ impl FieldExpiries {
 
     /// Removes and returns the first index entry if its deadline has passed.
     fn pop(&mut self, now_ms: u64) -> Option<KeyHash> {
-        if !self.any(now_ms) {
+        if !self.any_due(now_ms) {
             return None;
         }
         let (_, slot, hash) = self.expiries.pop_first()?;
@@ -123,7 +123,7 @@ impl Names {
 
 /// Whether a hash has fields left.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Left {
+enum Remaining {
     Some,
     None,
 }
@@ -136,18 +136,18 @@ fn take_expired<'n>(
     budget: usize,
     named: impl Iterator<Item = &'n [u8]>,
     gone: &mut Names,
-) -> Left {
+) -> Remaining {
     let key_expires_at_ms = entry.expire_at_ms();
     if let Some(full) = entry.object_mut().and_then(Hash::of_mut) {
         if full.expire_some(now_ms, budget, |field| gone.push(field)).more {
             for name in named {
-                if full.prior(name).is_some_and(|prior| !prior.is_live(now_ms)) {
+                if full.field_state(name).is_some_and(|prior| !prior.is_live(now_ms)) {
                     full.delete(name);
                     gone.push(name);
                 }
             }
         }
-        return if full.is_empty() { Left::None } else { Left::Some };
+        return if full.is_empty() { Remaining::None } else { Remaining::Some };
     }
     if let Some(set) = entry.object_mut().and_then(Set::of_mut) {
         if set.expire_some(now_ms, budget, |member| gone.push(member)).more {
@@ -158,16 +158,16 @@ fn take_expired<'n>(
                 }
             }
         }
-        return if set.is_empty() { Left::None } else { Left::Some };
+        return if set.is_empty() { Remaining::None } else { Remaining::Some };
     }
-    let ValueRef::Packed(Kind::Hash, bytes) = entry.value() else { return Left::Some };
+    let ValueRef::Packed(Kind::Hash, bytes) = entry.value() else { return Remaining::Some };
     let mut rest = bytes.to_vec();
     compact::expire(&mut rest, now_ms, |field| gone.push(field.text(&mut [0; _])));
     if compact::len(&rest) == 0 {
-        return Left::None;
+        return Remaining::None;
     }
     entry.assign_collection(NewCollection::Packed(Kind::Hash, &rest), key_expires_at_ms);
-    Left::Some
+    Remaining::Some
 }
 
 impl Keyspace {
@@ -194,21 +194,21 @@ impl Keyspace {
         let table = &mut self.tables[db];
         let entry = table.entry_mut(place);
         let left = take_expired(entry, now_ms, budget, named, &mut gone);
-        let after = if left == Left::Some { entry.field_expiry() } else { None };
+        let after = if left == Remaining::Some { entry.field_expiry() } else { None };
         self.stats.expired_fields += gone.ends.len() as u64;
         self.removals.note_fields(db, entry.kind(), entry.key(), gone.iter());
         if self.changes.is_recording() {
             let (class, name) =
                 if entry.kind() == Kind::Set { (EventClass::Set, "sexpired") } else { (EventClass::Hash, "hexpired") };
-            self.changes.note(db, hash, entry.key(), What::Modified);
-            self.changes.note(db, hash, entry.key(), What::Event(class, name));
-            if left == Left::None {
-                self.changes.note(db, hash, entry.key(), What::Event(EventClass::Generic, "del"));
+            self.changes.note(db, hash, entry.key(), ChangeKind::Modified);
+            self.changes.note(db, hash, entry.key(), ChangeKind::Event(class, name));
+            if left == Remaining::None {
+                self.changes.note(db, hash, entry.key(), ChangeKind::Event(EventClass::Generic, "del"));
             }
         }
         // Reinsert even if the deadline is unchanged, because the active cycle has popped it.
         table.field_expiries.replace(hash, before, after);
-        if left == Left::None {
+        if left == Remaining::None {
             drop(table.remove(place, hash));
         }
         gone.ends.len()
@@ -246,7 +246,7 @@ impl Keyspace {
                     deferred.push((db, hash, self.tables[db].entry(place).field_expiry()));
                 }
             }
-            complete &= !self.tables[db].field_expiries.any(now_ms);
+            complete &= !self.tables[db].field_expiries.any_due(now_ms);
         }
         for (db, hash, at_ms) in deferred {
             self.tables[db].field_expiries.note(hash, None, at_ms);

@@ -3,7 +3,7 @@
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline};
 
 use crate::slots::{self, SLOT_BITS};
-pub use crate::types::dice::Dice;
+pub use crate::types::rng::Rng;
 
 /// Number of hash bits in an entry's tag. The position uses the other bits, so tag and position are independent.
 pub const TAG_BITS: u32 = 14;

@@ -122,10 +122,10 @@ impl Policy {
     /// Returns the access clock for a key that was saved with the given access information.
     pub fn loaded_clock(&self, access: Access, now_ms: u64) -> u32 {
         match access {
-            Access::IdleSeconds(seconds) if !self.kind.counts_frequency() => {
+            Access::IdleSeconds(seconds) if !self.kind.is_lfu() => {
                 Self::idle_clock(seconds.saturating_mul(1000), now_ms)
             }
-            Access::Frequency(frequency) if self.kind.counts_frequency() => Self::frequency_clock(frequency, now_ms),
+            Access::Frequency(frequency) if self.kind.is_lfu() => Self::frequency_clock(frequency, now_ms),
             Access::IdleSeconds(_) | Access::Frequency(_) | Access::Unknown => self.new_clock(now_ms),
         }
     }
@@ -144,7 +144,7 @@ impl Keyspace {
     /// Switches to a loaded dataset in constant time, and returns the old one for the caller to free. No entry may be
     /// checked out.
     pub fn adopt(&mut self, incoming: Incoming) -> Garbage {
-        debug_assert!(self.away.iter().all(|away| *away == 0) && self.lent.is_empty());
+        debug_assert!(self.checked_out.iter().all(|away| *away == 0) && self.lent.is_empty());
         debug_assert_eq!(self.slots, incoming.slots);
         let garbage = self.flush_all();
         self.tables = incoming.tables;
@@ -161,7 +161,7 @@ mod tests {
     use crate::types::hash::Hash;
 
     #[test]
-    fn takes_the_place_of_what_was_there() {
+    fn replaces_the_live_dataset() {
         let mut space = Keyspace::new(0..SLOTS, 3, 7);
         let policy = Policy::default();
         for n in 0..1000 {
@@ -215,13 +215,13 @@ mod tests {
 
     /// A replica that loads a new dataset while it sends a snapshot keeps sending the old dataset.
     #[test]
-    fn a_snapshot_goes_on_over_what_was_there() {
+    fn a_running_snapshot_continues_over_the_old_dataset() {
         let mut space = Keyspace::new(0..SLOTS, 1, 7);
         let policy = Policy::default();
         for n in 0..5000 {
             space.view(0, 0, &policy).set_string(format!("old:{n}").as_bytes(), NewStr::Int(n), Expiry::None);
         }
-        space.begin_snapshot(crate::rdb::Compression::None, crate::rdb::Pieces::Whole, &policy, 0);
+        space.begin_snapshot(crate::rdb::Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
         let mut incoming = space.incoming();
         let hash = incoming.hash(b"new");
         assert_eq!(incoming.insert(0, hash, b"new", NewStr::Int(1), None, 0), Ok(()));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_are_those_of_the_policy_in_force() {
+    fn clocks_follow_the_current_policy() {
         let lru = Policy { kind: PolicyKind::AllKeysLru, ..Policy::default() };
         let lfu = Policy { kind: PolicyKind::AllKeysLfu, ..Policy::default() };
         let now_ms = 10_000_000;

@@ -39,19 +39,19 @@ mod undo;
 mod view;
 
 pub use crate::types::value::{
-    Expiry, Held, HeldMut, Kind, Meta, NewCollection, NewStr, StrRef, Taken, Value, ValueRef, WrongType,
+    Expiry, CollectionRef, CollectionMut, Kind, Meta, NewCollection, NewStr, StrRef, DetachedValue, Value, ValueRef, WrongType,
 };
 pub use borrowed::Borrowed;
-pub use changes::{Change, Changes, EventClass, What};
+pub use changes::{Change, Changes, EventClass, ChangeKind};
 pub use compaction::Compaction;
 pub use entry::{EMBEDDED_BYTES, SHARED_BYTES, parse_canonical};
 pub use eviction::{Evicted, Policy, PolicyKind};
 pub use expiry::{ExpireProgress, ExpiryMode};
-pub use hash::{Dice, Hasher, KeyHash, first_position, slot_at};
+pub use hash::{Rng, Hasher, KeyHash, first_position, slot_at};
 pub use loading::{Duplicate, Incoming};
 pub use removals::Removals;
-pub use scan::{Met, Next, cursor_of, position_of};
-pub use slots::Moving;
+pub use scan::{ScannedKey, Next, cursor_of, position_of};
+pub use slots::MovedKeys;
 pub use snapshot::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 pub use space::{DbStats, Garbage, Keyspace, Stats};
 pub use undo::{BeforeImage, UndoCost};

@@ -8,7 +8,7 @@ use super::{KeyHash, Keyspace};
 pub(super) use crate::base::prefetch::line;
 
 /// Keys prefetched per batch. A CPU has about this many loads in flight at most, and their lines fit in the L1 cache.
-pub(super) const AT_ONCE: usize = 16;
+pub(super) const PREFETCH_BATCH: usize = 16;
 
 impl Keyspace {
     /// Hashes a key of a known slot, for use with [`Keyspace::prefetch`] and `KeyView::hint_hash`.

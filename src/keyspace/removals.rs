@@ -12,11 +12,11 @@ pub struct Removals {
     on: bool,
     names: Vec<u8>,
     /// The database, the kind, and the end offset in `names` of each record.
-    list: Vec<(u16, What, usize)>,
+    list: Vec<(u16, RemovalKind, usize)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum RemovalKind {
     Key,
     /// A hash. The following `Field` records are its removed fields.
     Hash,
@@ -27,7 +27,7 @@ enum What {
 
 impl Removals {
     /// Turns recording on or off. Turning it off drops the existing records.
-    pub(super) fn turn(&mut self, on: bool) {
+    pub(super) fn set_enabled(&mut self, on: bool) {
         self.on = on;
         if !on {
             self.clear();
@@ -47,7 +47,7 @@ impl Removals {
     #[inline]
     pub(super) fn note(&mut self, db: usize, key: &[u8]) {
         if self.on {
-            self.push(db, What::Key, key);
+            self.push(db, RemovalKind::Key, key);
         }
     }
 
@@ -60,12 +60,12 @@ impl Removals {
         fields: impl Iterator<Item = &'a [u8]>,
     ) {
         if self.on {
-            self.push(db, if kind == Kind::Set { What::Set } else { What::Hash }, key);
-            fields.for_each(|field| self.push(db, What::Field, field));
+            self.push(db, if kind == Kind::Set { RemovalKind::Set } else { RemovalKind::Hash }, key);
+            fields.for_each(|field| self.push(db, RemovalKind::Field, field));
         }
     }
 
-    fn push(&mut self, db: usize, what: What, name: &[u8]) {
+    fn push(&mut self, db: usize, what: RemovalKind, name: &[u8]) {
         self.names.extend_from_slice(name);
         self.list.push((db as u16, what, self.names.len()));
     }
@@ -76,12 +76,12 @@ impl Removals {
         for (at, (db, what, end)) in self.list.iter().enumerate() {
             let name = &self.names[std::mem::replace(&mut from, *end)..*end];
             match what {
-                What::Key => words.extend([b"DEL".as_slice(), name]),
-                What::Hash => words.extend([b"HDEL".as_slice(), name]),
-                What::Set => words.extend([b"SREM".as_slice(), name]),
-                What::Field => words.push(name),
+                RemovalKind::Key => words.extend([b"DEL".as_slice(), name]),
+                RemovalKind::Hash => words.extend([b"HDEL".as_slice(), name]),
+                RemovalKind::Set => words.extend([b"SREM".as_slice(), name]),
+                RemovalKind::Field => words.push(name),
             }
-            if self.list.get(at + 1).is_none_or(|(_, next, _)| *next != What::Field) {
+            if self.list.get(at + 1).is_none_or(|(_, next, _)| *next != RemovalKind::Field) {
                 f(usize::from(*db), &words);
                 words.clear();
             }

@@ -26,7 +26,7 @@ pub enum Next {
 }
 
 /// A key visited by a scan.
-pub struct Met<'a> {
+pub struct ScannedKey<'a> {
     pub key: &'a [u8],
     pub kind: Kind,
     /// Whether the key has expired and must be hidden from clients.
@@ -53,7 +53,7 @@ pub fn position_of(cursor: u64) -> u64 {
 
 impl Keyspace {
     /// Visits about `count` entries, starting at `cursor`.
-    pub fn scan(&self, db: usize, cursor: u64, count: usize, now_ms: u64, emit: impl FnMut(Met<'_>)) -> Next {
+    pub fn scan(&self, db: usize, cursor: u64, count: usize, now_ms: u64, emit: impl FnMut(ScannedKey<'_>)) -> Next {
         self.scan_below(db, cursor, SLOTS, count, now_ms, emit)
     }
 
@@ -65,10 +65,10 @@ impl Keyspace {
         end: u16,
         count: usize,
         now_ms: u64,
-        mut emit: impl FnMut(Met<'_>),
+        mut emit: impl FnMut(ScannedKey<'_>),
     ) -> Next {
         self.walk(db, cursor, end, count, |entry| {
-            emit(Met { key: entry.key(), kind: entry.kind(), is_due: entry.is_due(now_ms) });
+            emit(ScannedKey { key: entry.key(), kind: entry.kind(), is_due: entry.is_due(now_ms) });
         })
     }
 
@@ -77,7 +77,7 @@ impl Keyspace {
         let mut left = count.max(1);
         let mut empty_left = left.saturating_mul(EMPTY_SEGMENTS_PER_ENTRY);
         let is_below = |position: &u64| slot_at(*position) < end;
-        let mut at = table.enter(cursor).filter(is_below);
+        let mut at = table.start_position(cursor).filter(is_below);
         let mut sorted: Vec<(u64, &Entry)> = Vec::new();
         while let Some(from) = at {
             let (number, last) = table.segment_at(from);
@@ -99,7 +99,7 @@ impl Keyspace {
                 group.iter().for_each(|(_, entry)| visit(entry));
                 left = left.saturating_sub(group.len());
             }
-            at = table.behind(last).filter(is_below);
+            at = table.position_after(last).filter(is_below);
             if let Some(next) = at
                 && (left == 0 || empty_left == 0)
                 && position_of(cursor_of(next)) == next

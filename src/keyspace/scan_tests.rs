@@ -52,7 +52,7 @@ fn finds_everything_once_without_changes() {
 }
 
 #[test]
-fn count_is_kept_to_the_entry() {
+fn count_is_honoured_exactly() {
     let mut space = Keyspace::new(0..SLOTS, 1, 5);
     (0..10_000).for_each(|n| put(&mut space, &format!("key:{n}"), Expiry::None));
     let mut cursor = 0;
@@ -65,7 +65,7 @@ fn count_is_kept_to_the_entry() {
 }
 
 #[test]
-fn tells_which_keys_have_expired() {
+fn reports_which_keys_have_expired() {
     let mut space = Keyspace::new(0..SLOTS, 1, 5);
     for n in 0..1000 {
         put(&mut space, &format!("key:{n}"), if n % 2 == 0 { Expiry::AtMs(10) } else { Expiry::None });

@@ -55,7 +55,7 @@ impl Default for Segment {
 /// Returns an expiry's contribution to the sums used for the average TTL. It is capped at about 140,000 years so that a
 /// segment's sum fits in 64 bits.
 #[inline]
-pub fn summand(at_ms: u64) -> u64 {
+pub fn capped_expiry(at_ms: u64) -> u64 {
     at_ms.min(1 << 52)
 }
 
@@ -227,14 +227,14 @@ impl Segment {
     #[inline]
     pub fn note_expiry(&mut self, at_ms: u64) {
         self.volatile += 1;
-        self.expiry_sum_ms += summand(at_ms);
+        self.expiry_sum_ms += capped_expiry(at_ms);
         self.earliest_ms = self.earliest_ms.min(at_ms);
     }
 
     /// Updates the statistics for an entry that lost its expiry. `earliest_ms` remains a valid lower bound.
     #[inline]
     pub fn forget_expiry(&mut self, at_ms: u64) {
-        self.expiry_sum_ms -= summand(at_ms);
+        self.expiry_sum_ms -= capped_expiry(at_ms);
         self.volatile -= 1;
         if self.volatile == 0 {
             self.earliest_ms = NEVER;

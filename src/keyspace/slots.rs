@@ -12,7 +12,7 @@ use crate::slots::SlotSet;
 
 /// The keys of a slot range in transit to another shard.
 #[derive(Debug)]
-pub struct Moving {
+pub struct MovedKeys {
     /// The detached segments of each database.
     tables: Vec<(usize, Detached)>,
     /// Whether entries may carry snapshot marks from their previous shard.
@@ -25,7 +25,7 @@ impl Keyspace {
         if slots == self.slots {
             return;
         }
-        debug_assert!(self.lent.is_empty() && self.away.iter().all(|away| *away == 0), "keys are checked out");
+        debug_assert!(self.lent.is_empty() && self.checked_out.iter().all(|away| *away == 0), "keys are checked out");
         Table::change_slots(&mut self.tables, &self.slots, &slots);
         self.sampler.clear();
         self.slots = slots;
@@ -62,14 +62,14 @@ impl Keyspace {
     }
 
     /// Removes and returns all keys in these slots.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> Moving {
+    pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedKeys {
         let used = self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0);
         let tables = used.map(|(db, table)| (db, table.detach(&self.hasher, slots))).collect();
-        Moving { tables, has_marks: self.stale_marks.is_some() }
+        MovedKeys { tables, has_marks: self.stale_marks.is_some() }
     }
 
     /// Adds keys taken from another shard.
-    pub fn take_in(&mut self, moving: Moving) {
+    pub fn attach_slots(&mut self, moving: MovedKeys) {
         for (db, detached) in moving.tables {
             self.tables[db].attach(&self.hasher, detached);
         }
@@ -89,7 +89,7 @@ mod tests {
 
     /// Covers keys with and without a TTL, hashes with field TTLs, and a scan that started before the move.
     #[test]
-    fn what_moves_expires_and_is_scanned_at_its_new_core() {
+    fn moved_keys_expire_and_are_scanned_on_their_new_shard() {
         let policy = Policy::default();
         let mut shards = [Keyspace::new(0..100, 2, 7), Keyspace::new(100..SLOTS, 2, 7)];
         let keys: Vec<String> = (0..20_000).map(|n| format!("key:{n}")).collect();
@@ -111,7 +111,7 @@ mod tests {
         let super::super::Next::At(cursor) = next else { panic!("there are more") };
         let [first, second] = &mut shards;
         first.set_slots((0..SLOTS).collect());
-        first.take_in(second.take_slots(&(100..SLOTS)));
+        first.attach_slots(second.take_slots(&(100..SLOTS)));
         second.set_slots(SlotSet::default());
         assert_eq!((second.len(0), second.len(1), first.len(0) + first.len(1)), (0, 0, keys.len()));
         let below = keys.iter().enumerate().filter(|(n, key)| n % 2 == 0 && slot_of(key.as_bytes()) < 100).count();

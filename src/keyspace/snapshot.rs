@@ -28,7 +28,7 @@ use super::segment::Segment;
 use super::space::Garbage;
 use super::table::{EntryPlace, Table};
 use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
-use crate::rdb::{Access, Compression, LargeWriter, Piece, Pieces, is_large, write_record};
+use crate::rdb::{Access, Compression, LargeWriter, Piece, SplitMode, is_large, write_record};
 use crate::slots;
 use crate::types::Object;
 
@@ -38,7 +38,7 @@ pub const CHUNK_BYTES: usize = 64 << 10;
 const CHUNK_SLACK: usize = 4 << 10;
 
 /// Maximum open chunks. Each database has its own, and this limit bounds memory when there are many databases.
-const OPEN_CHUNKS: usize = 8;
+const MAX_OPEN_CHUNKS: usize = 8;
 
 /// Backpressure threshold: with this many bytes queued, writers wait until the consumer catches up.
 pub const BACKLOG_BYTES: usize = 4 << 20;
@@ -103,7 +103,7 @@ pub struct Snapshot {
     open: Vec<SnapshotChunk>,
     closed: VecDeque<SnapshotChunk>,
     /// Large values still to be written, as of the cut. The first may be partly written.
-    large: VecDeque<Large>,
+    large: VecDeque<LargeValue>,
     /// Completed chunks of large values.
     closed_large: VecDeque<SnapshotChunk>,
     /// Whether the most recently taken chunk ends in the middle of a record.
@@ -118,7 +118,7 @@ pub struct Snapshot {
 
 /// A large value that is being written incrementally.
 #[derive(Debug)]
-struct Large {
+struct LargeValue {
     db: u32,
     slot: u16,
     writer: LargeWriter,
@@ -128,7 +128,7 @@ struct Large {
 #[derive(Debug)]
 struct RecordWriter {
     compression: Compression,
-    pieces: Pieces,
+    pieces: SplitMode,
     policy: Policy,
     now_ms: u64,
 }
@@ -212,7 +212,7 @@ impl Snapshot {
         if let ValueRef::Object(object) = entry.value()
             && is_large(object)
         {
-            self.put_off(chunk.db, object, entry);
+            self.defer_large_value(chunk.db, object, entry);
             return chunk;
         }
         let length = chunk.bytes.len();
@@ -233,11 +233,11 @@ impl Snapshot {
 
     /// Captures the current state of a large value, to be written incrementally.
     #[cold]
-    fn put_off(&mut self, db: u32, object: &Object, entry: &Entry) {
+    fn defer_large_value(&mut self, db: u32, object: &Object, entry: &Entry) {
         let RecordWriter { pieces, .. } = self.writer;
         let access = self.writer.access(entry);
         let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, pieces);
-        self.large.push_back(Large { db, slot: slots::slot_of(entry.key()), writer });
+        self.large.push_back(LargeValue { db, slot: slots::slot_of(entry.key()), writer });
         self.stats.keys += 1;
     }
 
@@ -279,7 +279,7 @@ impl Snapshot {
         if chunk.records == 0 {
             return;
         }
-        if self.open.len() == OPEN_CHUNKS {
+        if self.open.len() == MAX_OPEN_CHUNKS {
             let full = self.open.swap_remove(0);
             self.closed.push_back(full);
         }
@@ -287,15 +287,15 @@ impl Snapshot {
     }
 
     /// Advances the walk over a live table by one segment, writing it if it is pending. Returns the bytes written.
-    fn pass_segment(&mut self, hasher: &Hasher, table: &mut Table, cut: SnapshotProgress) -> usize {
-        let (number, last) = table.segment_at(table.nearest(cut.at));
+    fn walk_next_segment(&mut self, hasher: &Hasher, table: &mut Table, cut: SnapshotProgress) -> usize {
+        let (number, last) = table.segment_at(table.clamp_position(cut.at));
         let mut written = 0;
         if table.is_unwritten(number) {
             table.segment(number).iter().for_each(Entry::prefetch);
             written = self.write_whole(hasher, table, number, cut);
             self.stats.walked_segments += 1;
         }
-        table.cut = table.behind(last).map(|at| SnapshotProgress { at, ..cut });
+        table.cut = table.position_after(last).map(|at| SnapshotProgress { at, ..cut });
         written
     }
 
@@ -323,7 +323,7 @@ impl Snapshot {
     }
 
     /// Writes the pending entry at `place` before it is modified.
-    fn write_first(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
+    fn write_before_change(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
         let before = self.stats.keys;
         match self.mark {
             None => drop(self.write_whole(hasher, table, place.segment, cut)),
@@ -358,9 +358,9 @@ impl Keyspace {
     /// Starts a snapshot with the current moment as its cut. The cost is independent of the number of keys. No entry
     /// may be checked out for writing, and no other snapshot may be running. `pieces` selects how large values are
     /// written.
-    pub fn begin_snapshot(&mut self, compression: Compression, pieces: Pieces, policy: &Policy, now_ms: u64) {
+    pub fn begin_snapshot(&mut self, compression: Compression, pieces: SplitMode, policy: &Policy, now_ms: u64) {
         debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
-        debug_assert!(self.away.iter().all(|away| *away == 0), "keys are checked out at the cut");
+        debug_assert!(self.checked_out.iter().all(|away| *away == 0), "keys are checked out at the cut");
         self.epoch += 1;
         for (db, table) in self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0) {
             table.cut = Some(SnapshotProgress { epoch: self.epoch, db: db as u32, at: 0 });
@@ -383,7 +383,7 @@ impl Keyspace {
                 spent += snapshot.pop_segment(&self.hasher);
             } else if let Some(table) = self.tables.get_mut(snapshot.walk_db) {
                 match table.cut {
-                    Some(cut) => spent += snapshot.pass_segment(&self.hasher, table, cut),
+                    Some(cut) => spent += snapshot.walk_next_segment(&self.hasher, table, cut),
                     None => snapshot.walk_db += 1,
                 }
             } else {
@@ -446,7 +446,7 @@ impl Keyspace {
     #[inline]
     pub(super) fn before_change(&mut self, db: usize, place: EntryPlace) {
         if self.snapshot.is_some() {
-            self.write_first(db, place);
+            self.write_before_change(db, place);
         }
     }
 
@@ -459,11 +459,11 @@ impl Keyspace {
     }
 
     #[cold]
-    fn write_first(&mut self, db: usize, place: EntryPlace) {
+    fn write_before_change(&mut self, db: usize, place: EntryPlace) {
         let table = &mut self.tables[db];
         let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
         if table.is_unwritten(place.segment) {
-            snapshot.write_first(&self.hasher, table, place, cut);
+            snapshot.write_before_change(&self.hasher, table, place, cut);
         }
     }
 
@@ -486,7 +486,7 @@ impl Keyspace {
     }
 
     /// Restarts the snapshot's pass over the databases, after they have been reordered.
-    pub(super) fn walk_again(&mut self) {
+    pub(super) fn restart_snapshot_walk(&mut self) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.walk_db = 0;
         }
@@ -494,7 +494,7 @@ impl Keyspace {
 
     /// Retires a flushed table. A snapshot that has not finished writing the table keeps it. Otherwise it is returned
     /// as garbage.
-    pub(super) fn let_go(&mut self, table: Table) -> Garbage {
+    pub(super) fn retire_table(&mut self, table: Table) -> Garbage {
         match &mut self.snapshot {
             Some(snapshot) if table.cut.is_some() => {
                 snapshot.detached.push(table);

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, HashMap};
 
-use super::super::hash::Dice;
-use super::super::{Borrowed, Expiry, HeldMut, NewStr, Value};
+use super::super::hash::Rng;
+use super::super::{Borrowed, Expiry, CollectionMut, NewStr, Value};
 use super::*;
 use crate::observe::digest::{Expires, value_digest};
 use crate::rdb::Records;
@@ -66,7 +66,7 @@ struct World {
     borrowed: Keyspace,
     policy: Policy,
     now_ms: u64,
-    dice: Dice,
+    rng: Rng,
     away: Vec<(usize, Vec<u8>, bool)>,
     lent: Vec<(usize, Vec<u8>)>,
     /// The contents at the cut, and the contents that the snapshot has produced so far.
@@ -82,13 +82,13 @@ impl World {
         let space = Keyspace::new(0..SLOTS, DATABASES, seed);
         let borrowed = space.new_for_borrowed();
         let policy = Policy { kind: PolicyKind::AllKeysRandom, ..Policy::default() };
-        let dice = Dice::new(seed);
+        let rng = Rng::new(seed);
         World {
             space,
             borrowed,
             policy,
             now_ms: NOW_MS,
-            dice,
+            rng,
             away: Vec::new(),
             lent: Vec::new(),
             cut: None,
@@ -101,7 +101,7 @@ impl World {
     /// Picks a key that is not checked out. Half of the keys share a hash tag.
     fn key(&mut self, db: usize) -> Vec<u8> {
         loop {
-            let number = self.dice.below(3000);
+            let number = self.rng.below(3000);
             let key = if number.is_multiple_of(2) { format!("key:{number}") } else { format!("{{tag}}{number}") }
                 .into_bytes();
             let away = self.away.iter().any(|(of, name, _)| (*of, name) == (db, &key));
@@ -112,14 +112,14 @@ impl World {
     }
 
     fn change(&mut self) {
-        let db = self.dice.below(DATABASES);
-        match self.dice.below(100) {
+        let db = self.rng.below(DATABASES);
+        match self.rng.below(100) {
             0..30 => self.set(db),
             30..50 => self.change_one(db),
-            50..54 => (0..self.dice.below(300)).for_each(|_| self.set(db)),
-            54..58 => (0..self.dice.below(600)).for_each(|_| self.remove(db)),
+            50..54 => (0..self.rng.below(300)).for_each(|_| self.set(db)),
+            54..58 => (0..self.rng.below(600)).for_each(|_| self.remove(db)),
             58..63 => {
-                self.now_ms += self.dice.below(200) as u64;
+                self.now_ms += self.rng.below(200) as u64;
                 self.space.expire_some(self.now_ms, 300, |_| true);
             }
             63..66 => drop(self.space.evict_one(&self.policy, self.now_ms, |_| true)),
@@ -134,14 +134,14 @@ impl World {
 
     fn set(&mut self, db: usize) {
         let key = self.key(db);
-        let expiry = match self.dice.below(3) {
-            0 => Expiry::AtMs(self.now_ms + self.dice.below(1000) as u64),
+        let expiry = match self.rng.below(3) {
+            0 => Expiry::AtMs(self.now_ms + self.rng.below(1000) as u64),
             1 => Expiry::Keep,
             _ => Expiry::None,
         };
-        let long = vec![b'x'; SHARED_BYTES + self.dice.below(100)];
-        let number = self.dice.roll() as i64 >> self.dice.below(64);
-        let value = match self.dice.below(50) {
+        let long = vec![b'x'; SHARED_BYTES + self.rng.below(100)];
+        let number = self.rng.next_u64() as i64 >> self.rng.below(64);
+        let value = match self.rng.below(50) {
             0 => NewStr::Copy(&long),
             1..20 => NewStr::Int(number),
             length => NewStr::Copy(&long[..length]),
@@ -157,12 +157,12 @@ impl World {
     /// Applies a random single-key change other than SET.
     fn change_one(&mut self, db: usize) {
         let (key, other) = (self.key(db), self.key(db));
-        let at_ms = self.now_ms + self.dice.below(500) as u64;
-        let dice = self.dice.below(8);
+        let at_ms = self.now_ms + self.rng.below(500) as u64;
+        let rng = self.rng.below(8);
         let mut view = self.space.view(db, self.now_ms, &self.policy);
-        match dice {
+        match rng {
             0 | 1 => {
-                let length = view.string_to_change(&key).ok().flatten().map_or(0, |value| match value {
+                let length = view.string_for_write(&key).ok().flatten().map_or(0, |value| match value {
                     StrRef::Inline(text) => text.len(),
                     StrRef::Shared(text) => text.len(),
                     StrRef::Int(number) => number.to_string().len(),
@@ -191,7 +191,7 @@ impl World {
     fn check_out(&mut self, db: usize) {
         let key = self.key(db);
         let hash = self.space.hasher().hash(&key);
-        let changes = self.dice.below(2) == 0;
+        let changes = self.rng.below(2) == 0;
         let visit = self.space.check_out(db, hash, &key, self.now_ms, changes);
         match &visit {
             Borrowed::Lent(_) => self.lent.push((db, key)),
@@ -211,7 +211,7 @@ impl World {
         let Some((db, key, was_there)) = self.away.pop() else { return };
         let hash = self.space.hasher().hash(&key);
         let mut view = self.borrowed.view(db, self.now_ms, &self.policy);
-        match self.dice.below(3) {
+        match self.rng.below(3) {
             0 => view.set_string(&key, NewStr::Copy(b"from abroad"), Expiry::None),
             1 => drop(view.remove(&key)),
             _ => {}
@@ -220,7 +220,7 @@ impl World {
         self.space.check_in(db, hash, visit, was_there);
     }
 
-    fn all_home(&mut self) {
+    fn check_in_all(&mut self) {
         while !self.away.is_empty() || !self.lent.is_empty() {
             self.check_in();
         }
@@ -228,8 +228,8 @@ impl World {
 
     /// Runs a random operation that needs all locks.
     fn whole(&mut self, db: usize) {
-        self.all_home();
-        match self.dice.below(6) {
+        self.check_in_all();
+        match self.rng.below(6) {
             0 => drop(self.space.flush(db)),
             1 => drop(self.space.flush_all()),
             _ => self.space.swap_db(db, (db + 1) % DATABASES),
@@ -238,7 +238,7 @@ impl World {
 
     fn begin(&mut self) {
         if self.cut.is_some() {
-            if self.dice.below(4) == 0 {
+            if self.rng.below(4) == 0 {
                 drop(self.space.end_snapshot());
                 self.cut = None;
             }
@@ -246,16 +246,16 @@ impl World {
         }
         // Keys lent for reading may stay checked out.
         let lent = std::mem::take(&mut self.lent);
-        self.all_home();
+        self.check_in_all();
         self.lent = lent;
         self.cut = Some((contents(&self.space), Contents::new()));
-        self.space.begin_snapshot(Compression::Lzf, crate::rdb::Pieces::Whole, &self.policy, self.now_ms);
+        self.space.begin_snapshot(Compression::Lzf, crate::rdb::SplitMode::Whole, &self.policy, self.now_ms);
         assert_eq!(self.space.snapshot_stats(), SnapshotStats::default(), "the cut writes nothing");
         self.unmarked += usize::from(self.space.snapshot.as_ref().is_some_and(|snapshot| snapshot.mark.is_none()));
     }
 
     fn walk(&mut self) {
-        let walk = self.space.snapshot_some(1 + self.dice.below(20_000));
+        let walk = self.space.snapshot_some(1 + self.rng.below(20_000));
         let Some((_, found)) = &mut self.cut else { return };
         while let Some(chunk) = self.space.take_chunk() {
             read(found, &chunk);
@@ -273,13 +273,13 @@ impl World {
 }
 
 #[test]
-fn is_what_was_there_at_the_cut_whatever_happens_meanwhile() {
+fn matches_the_contents_at_the_cut_despite_concurrent_changes() {
     let (mut complete, mut forced, mut unmarked) = (0, 0, 0);
     for seed in 0..60 {
         let world = std::panic::catch_unwind(|| {
             let mut world = World::new(seed);
             (0..1500).for_each(|_| world.change());
-            world.all_home();
+            world.check_in_all();
             (world.complete, world.forced, world.unmarked)
         });
         let Ok(counts) = world else { panic!("seed {seed}") };
@@ -303,7 +303,7 @@ fn filled(keys: usize) -> Keyspace {
 #[test]
 fn the_cut_touches_no_segment_and_empty_databases_end_at_once() {
     let mut space = filled(20_000);
-    space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     assert_eq!((space.queued_bytes(), space.snapshot_stats()), (0, SnapshotStats::default()));
     for table in &space.tables {
         let unwritten = (0..table.segments() as u32).filter(|number| table.is_unwritten(*number)).count();
@@ -312,20 +312,20 @@ fn the_cut_touches_no_segment_and_empty_databases_end_at_once() {
     }
     assert_eq!(finish(&mut space).len(), 20_000);
     // Abort a snapshot before it has written anything.
-    space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     assert!(!space.end_snapshot().drop_some(1));
     assert_eq!(contents(&space).len(), 20_000);
     let mut empty = Keyspace::new(0..SLOTS, DATABASES, 7);
-    empty.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+    empty.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     assert_eq!(empty.snapshot_some(1 << 20), Walk::Done);
     assert!(empty.take_chunk().is_none());
 }
 
 #[test]
-fn a_flushed_table_is_written_and_freed_bit_by_bit() {
+fn a_flushed_table_is_written_and_freed_incrementally() {
     let mut space = filled(20_000);
     let before = contents(&space);
-    space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     space.snapshot_some(100_000);
     let mut garbage = space.flush_all();
     while garbage.drop_some(1000) {}
@@ -348,30 +348,30 @@ fn a_flushed_table_is_written_and_freed_bit_by_bit() {
 }
 
 #[test]
-fn many_databases_are_open_at_a_bounded_price() {
+fn open_chunks_are_bounded_with_many_databases() {
     let mut space = Keyspace::new(0..SLOTS, 100, 7);
     let policy = Policy::default();
     for n in 0..1000 {
         space.view(n % 100, 0, &policy).set_string(format!("key:{n}").as_bytes(), NewStr::Int(1), Expiry::None);
     }
     let before = contents(&space);
-    space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &policy, 0);
+    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
     for n in 0..1000 {
         space.view(n % 100, 0, &policy).set_string(format!("key:{n}").as_bytes(), NewStr::Int(2), Expiry::None);
     }
-    assert!(space.snapshot.as_ref().is_some_and(|snapshot| snapshot.open.len() == OPEN_CHUNKS));
+    assert!(space.snapshot.as_ref().is_some_and(|snapshot| snapshot.open.len() == MAX_OPEN_CHUNKS));
     assert_eq!(space.snapshot_stats().walked_segments, 0);
     assert_eq!(finish(&mut space), before);
 }
 
 #[test]
-fn access_is_told_where_the_policy_goes_by_it() {
+fn access_data_is_saved_only_if_the_policy_uses_it() {
     use crate::rdb::Access;
     let saved_access = |kind: PolicyKind, now_ms: u64| {
         let policy = Policy { kind, ..Policy::default() };
         let mut space = Keyspace::new(0..SLOTS, 1, 7);
         space.view(0, NOW_MS, &policy).set_string(b"key", NewStr::Int(1), Expiry::None);
-        space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &policy, now_ms);
+        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, now_ms);
         while space.snapshot_some(1000) == Walk::More {}
         let chunk = space.take_chunk().expect("a key");
         let record = Records::new(&chunk.bytes, u64::MAX).next().expect("a key").expect("sound");
@@ -384,14 +384,14 @@ fn access_is_told_where_the_policy_goes_by_it() {
 }
 
 #[test]
-fn writers_ahead_of_the_consumer_are_seen() {
+fn a_slow_consumer_causes_backpressure() {
     let mut space = Keyspace::new(0..SLOTS, 1, 7);
     let policy = Policy::default();
     let value = vec![b'x'; 1 << 20];
     for n in 0..20 {
         space.view(0, 0, &policy).set_string(format!("key:{n}").as_bytes(), NewStr::Copy(&value), Expiry::None);
     }
-    space.begin_snapshot(Compression::Lzf, crate::rdb::Pieces::Whole, &policy, 0);
+    space.begin_snapshot(Compression::Lzf, crate::rdb::SplitMode::Whole, &policy, 0);
     for n in 0..4 {
         assert!(!space.snapshot_backlogged());
         assert!(space.view(0, 0, &policy).remove(format!("key:{n}").as_bytes()));
@@ -415,7 +415,7 @@ fn overwrite(space: &mut Keyspace, keys: usize) {
 fn a_change_writes_its_key_and_no_more() {
     let mut space = filled(10_000);
     let before = contents(&space);
-    space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     for _ in 0..3 {
         overwrite(&mut space, 100);
         assert_eq!((space.snapshot_stats().forced_keys, space.snapshot_stats().keys), (100, 100));
@@ -425,11 +425,11 @@ fn a_change_writes_its_key_and_no_more() {
 }
 
 #[test]
-fn marks_that_are_left_behind_are_never_taken_for_new_ones() {
+fn stale_marks_are_never_mistaken_for_current_ones() {
     let mut space = filled(5000);
     let mut with_marks = Vec::new();
     for _ in 0..8 {
-        space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
         with_marks.push(space.snapshot.as_ref().is_some_and(|snapshot| snapshot.mark.is_some()));
         overwrite(&mut space, 1000);
         drop(space.end_snapshot());
@@ -437,13 +437,13 @@ fn marks_that_are_left_behind_are_never_taken_for_new_ones() {
     assert_eq!(with_marks, [true, true, true, false, false, false, false, false]);
     for _ in 0..4 {
         let before = contents(&space);
-        space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
         overwrite(&mut space, 2000);
         assert_eq!(finish(&mut space), before);
     }
     assert_eq!(space.stale_marks, None);
     // An entry that is lent when the walk reaches it keeps its mark.
-    space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     overwrite(&mut space, 1);
     let hash = space.hasher().hash(b"key:0");
     let visit = space.check_out(0, hash, b"key:0", 0, false);
@@ -453,7 +453,7 @@ fn marks_that_are_left_behind_are_never_taken_for_new_ones() {
     space.end_lending(0, hash, b"key:0");
     for _ in 0..4 {
         let before = contents(&space);
-        space.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &Policy::default(), 0);
+        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
         assert_eq!(finish(&mut space), before);
     }
 }
@@ -496,9 +496,9 @@ fn read_large(chunks: Vec<SnapshotChunk>) -> HashMap<(u32, Vec<u8>), Value> {
 }
 
 #[test]
-fn large_values_go_piece_by_piece_as_they_were_at_the_cut() {
+fn large_values_are_written_in_pieces_as_of_the_cut() {
     let policy = Policy::default();
-    for pieces in [Pieces::Whole, Pieces::Parts] {
+    for pieces in [SplitMode::Whole, SplitMode::Parts] {
         let mut space = filled(500);
         let sizes = [("a", 30_000), ("b", 20_000), ("c", 10_000), ("gone", 15_000)];
         sizes.iter().for_each(|(key, members)| large_set(&mut space, 0, key, *members));
@@ -523,7 +523,7 @@ fn large_values_go_piece_by_piece_as_they_were_at_the_cut() {
             turn += 1;
             let mut view = space.view(0, 0, &policy);
             view.set_string(format!("key:{}", turn * 2 % 500).as_bytes(), NewStr::Copy(&[b'x'; 30_000]), Expiry::None);
-            if let Ok(Some(HeldMut::Full(set))) = view.collection_to_change::<Set>(b"b") {
+            if let Ok(Some(CollectionMut::Full(set))) = view.collection_for_write::<Set>(b"b") {
                 set.remove(format!("member:{turn}").as_bytes());
                 set.add(format!("new:{turn}").as_bytes());
             }
@@ -544,21 +544,21 @@ fn large_values_go_piece_by_piece_as_they_were_at_the_cut() {
 }
 
 #[test]
-fn marks_and_versions_of_another_core_hide_no_key() {
+fn marks_and_versions_of_another_shard_hide_no_key() {
     let policy = Policy::default();
     for earlier in 0..=MARKS {
         let [mut giver, mut taker] = [(); 2].map(|()| Keyspace::new(0..SLOTS, 1, 7));
         for _ in 0..=earlier {
-            giver.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &policy, 0);
+            giver.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
             giver.snapshot_some(200);
             for n in 0..2000 {
                 giver.view(0, NOW_MS, &policy).set_string(format!("{n}").as_bytes(), NewStr::Int(n), Expiry::None);
             }
             giver.end_snapshot();
         }
-        taker.take_in(giver.take_slots(&(0..SLOTS)));
+        taker.attach_slots(giver.take_slots(&(0..SLOTS)));
         for _ in 0..2 {
-            taker.begin_snapshot(Compression::None, crate::rdb::Pieces::Whole, &policy, 0);
+            taker.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
             assert_eq!(finish(&mut taker).len(), 2000);
         }
     }

@@ -10,7 +10,7 @@ use super::claims::{Claims, Strays};
 use super::entry::Entry;
 use super::eviction::{Policy, Sampler};
 use super::expiry::ExpiryMode;
-use super::hash::{Dice, Hasher, KeyHash};
+use super::hash::{Rng, Hasher, KeyHash};
 use super::removals::Removals;
 use super::scan::Next;
 use super::snapshot::Snapshot;
@@ -58,7 +58,7 @@ pub struct Keyspace {
     pub(super) slots: SlotSet,
     pub(super) tables: Vec<Table>,
     pub(super) hasher: Hasher,
-    pub(super) dice: Dice,
+    pub(super) rng: Rng,
     pub(super) sampler: Sampler,
     pub(super) stats: Stats,
     /// The database that the active expiry cycle is scanning.
@@ -69,7 +69,7 @@ pub struct Keyspace {
     pub removals: Removals,
     pub(super) expiry_mode: ExpiryMode,
     /// Per database, the number of entries checked out to other shards for writing.
-    pub(super) away: Vec<usize>,
+    pub(super) checked_out: Vec<usize>,
     /// Number of aliases of each lent entry that other shards hold, by database and hash.
     pub(super) lent: HashMap<(usize, u64), usize>,
     /// The claims on borrowed keys. Used only in a keyspace of borrowed keys.
@@ -91,14 +91,14 @@ impl Keyspace {
         Self {
             tables: (0..databases).map(|_| Table::new(&slots)).collect(),
             hasher: Hasher::new(seed),
-            dice: Dice::new(seed ^ u64::from(slots.start)),
+            rng: Rng::new(seed ^ u64::from(slots.start)),
             sampler: Sampler::default(),
             stats: Stats::default(),
             expiry_db: 0,
             changes: Changes::default(),
             removals: Removals::default(),
             expiry_mode: ExpiryMode::Own,
-            away: vec![0; databases],
+            checked_out: vec![0; databases],
             lent: HashMap::new(),
             claims: Claims::default(),
             strays: None,
@@ -116,7 +116,7 @@ impl Keyspace {
 
     /// Sets whether expired and evicted keys are recorded in `removals`.
     pub fn log_removals(&mut self, on: bool) {
-        self.removals.turn(on);
+        self.removals.set_enabled(on);
     }
 
     /// Sets how expired keys are treated.
@@ -145,7 +145,7 @@ impl Keyspace {
     pub fn db_stats(&self, db: usize, now_ms: u64) -> DbStats {
         let table = &self.tables[db];
         DbStats {
-            keys: table.len() + self.away[db],
+            keys: table.len() + self.checked_out[db],
             expires: table.volatile(),
             average_ttl_ms: table.average_ttl_ms(now_ms),
             with_expiring_fields: table.field_expiries.len(),
@@ -177,7 +177,7 @@ impl Keyspace {
     /// Exchanges two databases.
     pub fn swap_db(&mut self, a: usize, b: usize) {
         self.tables.swap(a, b);
-        self.walk_again();
+        self.restart_snapshot_walk();
         self.sampler.clear();
     }
 
@@ -185,7 +185,7 @@ impl Keyspace {
     pub fn flush(&mut self, db: usize) -> Garbage {
         self.sampler.clear();
         let table = std::mem::replace(&mut self.tables[db], Table::new(&self.slots.span()));
-        self.let_go(table)
+        self.retire_table(table)
     }
 
     /// Empties all databases in constant time.
@@ -199,12 +199,12 @@ impl Keyspace {
     /// lent.
     pub fn random_key(&mut self, db: usize, now_ms: u64) -> Option<&[u8]> {
         let table = &self.tables[db];
-        let mut last = table.pick(&mut self.dice)?;
+        let mut last = table.pick(&mut self.rng)?;
         for _ in 0..RANDOM_TRIES {
             if !table.entry(last).is_due(now_ms) {
                 return Some(table.entry(last).key());
             }
-            last = table.pick(&mut self.dice)?;
+            last = table.pick(&mut self.rng)?;
         }
         if self.expiry_mode != ExpiryMode::Own && table.volatile() == table.len() {
             return Some(table.entry(last).key());

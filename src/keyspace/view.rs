@@ -6,18 +6,18 @@ mod whole;
 
 use claims::Home;
 
-use super::changes::{EventClass, What};
+use super::changes::{EventClass, ChangeKind};
 use super::entry::Entry;
 use super::eviction::Policy;
 use super::expiry::{ExpiryMode, is_due, note_expired};
-use super::hash::{Dice, KeyHash};
+use super::hash::{Rng, KeyHash};
 use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueRef, WrongType};
 
 /// A cache of the last key's hash. It stores all of the key's bytes in four words, so a match is exact.
 #[derive(Clone, Copy)]
-struct Recent {
+struct RecentKey {
     length: usize,
     words: [u64; 4],
     hash: KeyHash,
@@ -26,7 +26,7 @@ struct Recent {
 /// Maximum length of a cached key.
 const RECENT_BYTES: usize = 32;
 
-impl Recent {
+impl RecentKey {
     const NONE: Self = Self { length: usize::MAX, words: [0; 4], hash: KeyHash { slot: 0, hash: 0 } };
 
     /// Packs a key of up to 32 bytes into four words, which overlap for shorter keys.
@@ -59,7 +59,7 @@ pub struct KeyView<'a> {
     policy: &'a Policy,
     now_ms: u64,
     db: usize,
-    recent: Recent,
+    recent: RecentKey,
     /// The address, length and hash of the key passed to [`KeyView::hint_hash`].
     known: Option<(*const u8, usize, KeyHash)>,
 }
@@ -76,7 +76,7 @@ impl<'v> KeyView<'v> {
             policy,
             now_ms,
             db,
-            recent: Recent::NONE,
+            recent: RecentKey::NONE,
             known: None,
         }
     }
@@ -85,7 +85,7 @@ impl<'v> KeyView<'v> {
     /// setting for recording removals.
     pub fn with_borrowed(self, borrowed: &'v mut Keyspace) -> Self {
         borrowed.expiry_mode = self.space.expiry_mode;
-        borrowed.removals.turn(self.space.removals.is_on());
+        borrowed.removals.set_enabled(self.space.removals.is_on());
         Self { borrowed: Some(borrowed), is_mixed: true, ..self }
     }
 }
@@ -131,15 +131,15 @@ impl KeyView<'_> {
 
     /// Supplies the slot of the key that the next calls will use, if the router has already computed it.
     #[inline]
-    pub fn hint(&mut self, key: &[u8], slot: u16) {
+    pub fn hint_slot(&mut self, key: &[u8], slot: u16) {
         debug_assert_eq!(slot, crate::slots::slot_of(key));
-        self.remember(key, Recent::words, slot);
+        self.remember(key, RecentKey::words, slot);
     }
 
     /// Supplies the precomputed hash of the key that the next calls will use. The key is recognised by its address, so
     /// it must not move while this view is in use. That holds for a command's arguments.
     #[inline]
-    pub fn know(&mut self, key: &[u8], hash: KeyHash) {
+    pub fn hint_hash(&mut self, key: &[u8], hash: KeyHash) {
         debug_assert_eq!(hash, self.space.hasher.hash(key));
         self.known = Some((key.as_ptr(), key.len(), hash));
     }
@@ -148,7 +148,7 @@ impl KeyView<'_> {
     fn remember(&mut self, key: &[u8], words: impl Fn(&[u8]) -> [u64; 4], slot: u16) -> KeyHash {
         let hash = self.space.hasher.hash_in_slot(key, slot);
         if key.len() <= RECENT_BYTES {
-            self.recent = Recent { length: key.len(), words: words(key), hash };
+            self.recent = RecentKey { length: key.len(), words: words(key), hash };
         }
         hash
     }
@@ -174,7 +174,7 @@ impl KeyView<'_> {
         if key.len() > RECENT_BYTES {
             return self.space.hasher.hash(key);
         }
-        let words = Recent::words(key);
+        let words = RecentKey::words(key);
         if self.recent.length == key.len() && self.recent.words == words {
             return self.recent.hash;
         }
@@ -189,8 +189,8 @@ impl KeyView<'_> {
 
     /// Prepares the entry at `place` for modification. Returns the table and the place to modify.
     #[inline]
-    fn table_to_change(&mut self, key: &[u8], place: EntryPlace) -> (&mut Table, EntryPlace) {
-        let place = self.place_to_change(key, place);
+    fn table_for_write(&mut self, key: &[u8], place: EntryPlace) -> (&mut Table, EntryPlace) {
+        let place = self.place_for_write(key, place);
         let db = self.db;
         let space = self.space();
         space.before_change(db, place);
@@ -199,7 +199,7 @@ impl KeyView<'_> {
 
     /// Removes and returns the entry at `place`.
     fn remove_at(&mut self, hash: KeyHash, key: &[u8], place: EntryPlace) -> Entry {
-        let place = self.place_to_change(key, place);
+        let place = self.place_for_write(key, place);
         let db = self.db;
         self.space().remove(db, place, hash)
     }
@@ -214,7 +214,7 @@ impl KeyView<'_> {
     #[inline]
     fn modified(&mut self, hash: KeyHash, key: &[u8]) {
         let db = self.db;
-        self.space().changes.note(db, hash, key, What::Modified);
+        self.space().changes.note(db, hash, key, ChangeKind::Modified);
     }
 
     /// Returns whether changes may have a listener. Always true with borrowed keys, since only their owners know.
@@ -229,7 +229,7 @@ impl KeyView<'_> {
         if self.is_watched() {
             let hash = self.hash(key);
             let db = self.db;
-            self.space().changes.note(db, hash, key, What::Event(class, name));
+            self.space().changes.note(db, hash, key, ChangeKind::Event(class, name));
         }
     }
 
@@ -237,12 +237,12 @@ impl KeyView<'_> {
     #[inline]
     fn created(&mut self, hash: KeyHash, key: &[u8]) {
         let db = self.db;
-        self.space().changes.note(db, hash, key, What::Event(EventClass::New, "new"));
+        self.space().changes.note(db, hash, key, ChangeKind::Event(EventClass::New, "new"));
     }
 
     /// Returns the key's place if it exists and has not expired.
     #[inline]
-    fn look(&mut self, key: &[u8]) -> Option<EntryPlace> {
+    fn lookup(&mut self, key: &[u8]) -> Option<EntryPlace> {
         let hash = self.hash(key);
         let place = self.table().find(hash, key)?;
         let (db, now_ms) = (self.db, self.now_ms);
@@ -252,8 +252,8 @@ impl KeyView<'_> {
 
     /// Looks up a live key, and counts a hit or a miss.
     #[inline]
-    fn look_counted(&mut self, key: &[u8]) -> Option<EntryPlace> {
-        let found = self.look(key);
+    fn lookup_counted(&mut self, key: &[u8]) -> Option<EntryPlace> {
+        let found = self.lookup(key);
         match found {
             Some(_) => self.space().stats.hits += 1,
             None => {
@@ -272,7 +272,7 @@ impl KeyView<'_> {
         let (policy, now_ms, db) = (self.policy, self.now_ms, self.db);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
-        let touched = policy.touched(entry.clock(), now_ms, &mut space.dice);
+        let touched = policy.touched(entry.clock(), now_ms, &mut space.rng);
         // An LRU clock changes at most once per second, so this usually avoids dirtying the entry's cache line.
         if touched != entry.clock() {
             entry.set_clock(touched);
@@ -281,12 +281,12 @@ impl KeyView<'_> {
 
     /// Returns whether the key exists. Counts a hit or miss, but does not update the access clock.
     pub fn exists(&mut self, key: &[u8]) -> bool {
-        self.look_counted(key).is_some()
+        self.lookup_counted(key).is_some()
     }
 
     /// Returns whether the key exists. Counts a hit or miss, and updates the access clock.
     pub fn touch(&mut self, key: &[u8]) -> bool {
-        let found = self.look_counted(key);
+        let found = self.lookup_counted(key);
         if let Some(place) = found {
             self.touch_at(place);
         }
@@ -295,20 +295,20 @@ impl KeyView<'_> {
 
     /// Returns the value's type, without updating statistics or the access clock.
     pub fn kind(&mut self, key: &[u8]) -> Option<Kind> {
-        let place = self.look(key)?;
+        let place = self.lookup(key)?;
         Some(self.table().entry(place).kind())
     }
 
     /// Returns the value of any type, without updating statistics or the access clock.
     pub fn value(&mut self, key: &[u8]) -> Option<ValueRef<'_>> {
-        let place = self.look(key)?;
+        let place = self.lookup(key)?;
         Some(self.table().entry(place).value())
     }
 
     /// Returns the string at `key` for a read command. Counts a hit or miss, and updates the access clock.
     #[inline]
     pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
-        match self.look_counted(key) {
+        match self.lookup_counted(key) {
             Some(place) => self.string_at(place).map(Some),
             None => Ok(None),
         }
@@ -316,8 +316,8 @@ impl KeyView<'_> {
 
     /// Returns the string at `key` for a write command. Updates the access clock, but counts no hit or miss.
     #[inline]
-    pub fn string_to_change(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
-        match self.look(key) {
+    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
+        match self.lookup(key) {
             Some(place) => self.string_at(place).map(Some),
             None => Ok(None),
         }
@@ -335,8 +335,8 @@ impl KeyView<'_> {
     }
 
     /// Returns a random number generator for a command that picks elements at random.
-    pub fn dice(&mut self) -> Dice {
-        Dice::new(self.space.dice.roll())
+    pub fn rng(&mut self) -> Rng {
+        Rng::new(self.space.rng.next_u64())
     }
 
     /// Inserts an entry for a key that appears absent, replacing a hidden expired entry if there is one.
@@ -361,7 +361,7 @@ impl KeyView<'_> {
             Expiry::Keep => old.filter(|_| replaced),
             Expiry::AtMs(at_ms) => Some(at_ms),
         };
-        let (table, place) = self.table_to_change(key, place);
+        let (table, place) = self.table_for_write(key, place);
         let fields = table.entry(place).field_expiry();
         table.field_expiries.note(hash, fields, None);
         table.assign(place, value, expire_at_ms);
@@ -396,7 +396,7 @@ impl KeyView<'_> {
     /// copies a shared value and converts an integer to text. Growth is amortised, and the expiry is kept. A caller
     /// that modifies the bytes must call [`Self::changed`].
     pub fn string_bytes_mut(&mut self, key: &[u8], min_len: usize) -> Result<&mut [u8], WrongType> {
-        let place = match self.look(key) {
+        let place = match self.lookup(key) {
             Some(place) => place,
             None => {
                 let hash = self.hash(key);
@@ -409,20 +409,20 @@ impl KeyView<'_> {
         if self.table().entry(place).kind() != Kind::String {
             return Err(WrongType);
         }
-        let (table, place) = self.table_to_change(key, place);
+        let (table, place) = self.table_for_write(key, place);
         Ok(table.entry_mut(place).bytes_mut(min_len))
     }
 
     /// Returns whether a read-only command may modify the string at `key`. It may not if another shard is also reading
     /// the key, on a replica, or while clients are paused.
-    pub fn may_touch_up(&mut self, key: &[u8]) -> bool {
+    pub fn may_modify_on_read(&mut self, key: &[u8]) -> bool {
         self.space.expiry_mode != ExpiryMode::Hidden
-            && self.look(key).is_some_and(|place| !self.table().entry(place).is_lent())
+            && self.lookup(key).is_some_and(|place| !self.table().entry(place).is_lent())
     }
 
     /// Returns 64 random bits, not suitable for cryptography.
-    pub fn roll(&mut self) -> u64 {
-        self.space.dice.roll()
+    pub fn random_u64(&mut self) -> u64 {
+        self.space.rng.next_u64()
     }
 
     /// Records that the value at `key` was modified.
@@ -436,7 +436,7 @@ impl KeyView<'_> {
 
     /// Removes the key, and returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let Some(place) = self.look(key) else { return false };
+        let Some(place) = self.lookup(key) else { return false };
         let hash = self.hash(key);
         self.remove_at(hash, key, place);
         self.modified(hash, key);
@@ -456,15 +456,15 @@ impl KeyView<'_> {
     /// Returns the expiry in Unix milliseconds: `None` if the key is absent, `Some(None)` if it has no expiry. Does not
     /// update the access clock.
     pub fn expire_at_ms(&mut self, key: &[u8]) -> Option<Option<u64>> {
-        let place = self.look(key)?;
+        let place = self.lookup(key)?;
         Some(self.table().entry(place).expire_at_ms())
     }
 
     /// Sets or clears the expiry, and returns whether the key exists. A time in the past is stored, and the next lookup
     /// removes the key.
     pub fn set_expire_at_ms(&mut self, key: &[u8], at_ms: Option<u64>) -> bool {
-        let Some(place) = self.look(key) else { return false };
-        let (table, place) = self.table_to_change(key, place);
+        let Some(place) = self.lookup(key) else { return false };
+        let (table, place) = self.table_for_write(key, place);
         table.set_expire_at_ms(place, at_ms);
         self.changed(key);
         true

@@ -2,7 +2,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::HashMap;
 
-use super::super::{Policy, PolicyKind, SHARED_BYTES, Taken, Value};
+use super::super::{Policy, PolicyKind, SHARED_BYTES, DetachedValue, Value};
 use super::*;
 use crate::slots::SLOTS;
 
@@ -111,7 +111,7 @@ fn apply(space: &mut Keyspace, model: &mut Model, db: usize, key: &[u8], step: S
             }
         }
         Step::Put(value, expire_at_ms) => {
-            view.put(key, Taken { value: Value::Str(Bytes::from(value.clone())), raw: false, expire_at_ms });
+            view.put(key, DetachedValue { value: Value::Str(Bytes::from(value.clone())), raw: false, expire_at_ms });
             model[db].insert(key.to_vec(), (value, expire_at_ms));
         }
         Step::Write(length, byte) => {
@@ -138,7 +138,7 @@ fn apply(space: &mut Keyspace, model: &mut Model, db: usize, key: &[u8], step: S
             assert_eq!(view.kind(key).is_some(), known.is_some());
             assert_eq!(view.expire_at_ms(key), known.as_ref().map(|(_, at_ms)| *at_ms));
             assert_eq!(view.meta(key).is_some(), known.is_some());
-            assert_eq!(view.string_to_change(key).expect("a string").map(text), known.map(|(value, _)| value));
+            assert_eq!(view.string_for_write(key).expect("a string").map(text), known.map(|(value, _)| value));
             let now = space.stats();
             assert_eq!((now.hits, now.misses), (stats.hits, stats.misses));
         }
@@ -201,8 +201,8 @@ proptest! {
     }
 
     #[test]
-    fn remembered_words_tell_keys_apart(a in proptest::collection::vec(0..3u8, 0..33), b in proptest::collection::vec(0..3u8, 0..33)) {
-        let same = a.len() == b.len() && Recent::words(&a) == Recent::words(&b);
+    fn cached_key_words_distinguish_keys(a in proptest::collection::vec(0..3u8, 0..33), b in proptest::collection::vec(0..3u8, 0..33)) {
+        let same = a.len() == b.len() && RecentKey::words(&a) == RecentKey::words(&b);
         prop_assert_eq!(same, a == b);
     }
 
@@ -210,7 +210,7 @@ proptest! {
     fn every_byte_is_in_the_words(key in proptest::collection::vec(any::<u8>(), 1..33), at: prop::sample::Index) {
         let mut other = key.clone();
         other[at.index(key.len())] ^= 1;
-        prop_assert_ne!(Recent::words(&key), Recent::words(&other));
+        prop_assert_ne!(RecentKey::words(&key), RecentKey::words(&other));
     }
 }
 
@@ -232,7 +232,7 @@ fn a_key_buffer_may_be_reused_within_a_view() {
     let mut buffer = *b"key:0";
     for digit in b'0'..=b'9' {
         buffer[4] = digit;
-        view.hint(&buffer, crate::slots::slot_of(&buffer));
+        view.hint_slot(&buffer, crate::slots::slot_of(&buffer));
         view.set_string(&buffer, NewStr::Int(digit.into()), Expiry::None);
     }
     for digit in b'0'..=b'9' {
@@ -254,7 +254,7 @@ fn clocks_and_idle_time() {
     assert_eq!(view.meta(b"k").expect("the key").idle_ms, 30_000);
     assert!(view.touch(b"k"));
     assert_eq!(view.meta(b"k").expect("the key").idle_ms, 0);
-    assert!(!view.counts_frequency());
+    assert!(!view.is_lfu());
     let mut view = space.view(0, 600_000, &lfu);
     view.set_string(b"n", NewStr::Int(1), Expiry::None);
     assert_eq!(view.meta(b"n").expect("the key").frequency, 5);
@@ -265,7 +265,7 @@ fn clocks_and_idle_time() {
 }
 
 #[test]
-fn random_key_passes_over_the_expired() {
+fn random_key_skips_expired_keys() {
     let mut space = Keyspace::new(0..SLOTS, 1, 1);
     let policy = Policy::default();
     assert_eq!(space.random_key(0, 0), None);
@@ -280,7 +280,7 @@ fn random_key_passes_over_the_expired() {
 }
 
 #[test]
-fn flushed_data_goes_in_steps() {
+fn flushed_data_is_freed_in_steps() {
     let mut space = Keyspace::new(0..SLOTS, 2, 1);
     let policy = Policy::default();
     for n in 0..10_000 {

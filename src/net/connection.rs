@@ -12,15 +12,15 @@ use crate::base::sys;
 
 /// The peer and local addresses of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ends {
+pub struct Endpoints {
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
 }
 
 /// Returns the addresses of a connected socket. Both are `None` for a UNIX socket.
-pub fn ends(fd: &impl AsFd) -> Ends {
+pub fn endpoints(fd: &impl AsFd) -> Endpoints {
     let socket = SockRef::from(fd);
-    Ends {
+    Endpoints {
         peer: socket.peer_addr().ok().and_then(|address| address.as_socket()),
         local: socket.local_addr().ok().and_then(|address| address.as_socket()),
     }
@@ -81,7 +81,7 @@ mod tests {
     use crate::runtime::unread_bytes;
 
     #[test]
-    fn who_has_hung_up() {
+    fn hang_ups_are_detected_per_connection() {
         let pair = || UnixStream::pair().expect("sockets");
         let (mut alive, half, gone) = (pair(), pair(), pair());
         alive.1.write_all(b"more").expect("room");

@@ -19,7 +19,7 @@ use std::vec;
 use socket2::{Domain, Protocol, Socket, Type};
 use tracing::warn;
 
-use super::connection::{Ends, ends, prepare_tcp};
+use super::connection::{Endpoints, endpoints, prepare_tcp};
 use super::resolver::{self, Lookup, Resolver};
 use super::tls;
 use crate::resp::Out;
@@ -39,7 +39,7 @@ pub struct Target {
     /// The idle time before TCP keepalive probes. Zero disables them.
     pub keepalive: Duration,
     /// The limit on bytes queued for sending.
-    pub unsent_bytes: usize,
+    pub max_unsent_bytes: usize,
     /// The TLS context, or `None` for a plaintext link.
     pub tls: Option<tls::Context>,
 }
@@ -55,7 +55,7 @@ enum Stage {
 struct Link {
     target: Target,
     stage: Stage,
-    ends: Ends,
+    endpoints: Endpoints,
     /// Bytes that wait for the connection to be established, or for the send in flight to finish.
     unsent: Vec<u8>,
     /// The remaining bytes of the send in flight.
@@ -93,7 +93,7 @@ impl Links {
             Err(_) => Stage::Resolving(Instant::now()),
         };
         let mut link =
-            Link { target, stage, ends: Ends { peer: None, local: None }, unsent: Vec::new(), sending_bytes: 0 };
+            Link { target, stage, endpoints: Endpoints { peer: None, local: None }, unsent: Vec::new(), sending_bytes: 0 };
         if let Err(error) = link.set_transport(io, id) {
             link.fail(io, id, error);
         } else if matches!(link.stage, Stage::Connecting(_)) {
@@ -111,7 +111,7 @@ impl Links {
     pub fn accept<M>(&mut self, io: &mut Io<M>, fd: OwnedFd, target: Target) -> io::Result<SocketId> {
         let transport = target.tls.as_ref().map(tls::Context::accept_node).transpose()?;
         let stage = Stage::Connecting(Vec::new().into_iter());
-        let mut link = Link { target, stage, ends: ends(&fd), unsent: Vec::new(), sending_bytes: 0 };
+        let mut link = Link { target, stage, endpoints: endpoints(&fd), unsent: Vec::new(), sending_bytes: 0 };
         let id = io.attach(fd.into());
         match transport {
             Some(transport) => io.accept_handshake(id, transport),
@@ -137,7 +137,7 @@ impl Links {
     /// if they do not fit.
     pub fn send<M>(&mut self, io: &mut Io<M>, id: SocketId, bytes: &[u8]) -> bool {
         let Some(link) = self.links.get_mut(&id) else { return false };
-        let has_room = link.unsent.len() + bytes.len() <= link.target.unsent_bytes;
+        let has_room = link.unsent.len() + bytes.len() <= link.target.max_unsent_bytes;
         if has_room {
             link.unsent.extend_from_slice(bytes);
             link.flush(io, id);
@@ -151,8 +151,8 @@ impl Links {
     }
 
     /// Returns the endpoints of a link. While connecting, the peer is the address being tried.
-    pub fn ends(&self, id: SocketId) -> Option<&Ends> {
-        self.links.get(&id).map(|link| &link.ends)
+    pub fn endpoints(&self, id: SocketId) -> Option<&Endpoints> {
+        self.links.get(&id).map(|link| &link.endpoints)
     }
 
     /// Consumes events that concern only the links, and returns all other events to the service.
@@ -168,7 +168,7 @@ impl Links {
             Event::Connected { error: None, .. } => link.connected(io, id),
             Event::Connected { error: Some(_), .. } if link.connect(io, id) => return None,
             Event::Ended { error: Some(error), .. } if tls::is_failure(error) => {
-                tls::log_failure(link.ends.peer, error)
+                tls::log_failure(link.endpoints.peer, error)
             }
             Event::SentPart { bytes, .. } => link.sending_bytes = link.sending_bytes.saturating_sub(*bytes),
             Event::Sent { .. } => {
@@ -181,7 +181,7 @@ impl Links {
     }
 
     /// Fails the links whose name resolution has timed out. Call this periodically.
-    pub fn tend<M>(&mut self, io: &mut Io<M>, now: Instant) {
+    pub fn check_timeouts<M>(&mut self, io: &mut Io<M>, now: Instant) {
         for (id, link) in &mut self.links {
             if let Stage::Resolving(since) = link.stage
                 && now.saturating_duration_since(since) >= RESOLVE_TIMEOUT
@@ -201,7 +201,7 @@ impl Links {
                 none.insert(resolver)
             }
         };
-        resolver.ask(name);
+        resolver.request(name);
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl Link {
         let Stage::Connecting(addresses) = &mut self.stage else { return false };
         let Some(mut address) = addresses.next() else { return false };
         address.set_port(self.target.port);
-        self.ends.peer = Some(address);
+        self.endpoints.peer = Some(address);
         match socket_for(address, self.target.from) {
             Ok(socket) => io.connect(id, socket, address),
             Err(error) => io.fail_connect(id, error),
@@ -257,8 +257,8 @@ impl Link {
         self.stage = Stage::Connected;
         if let Some(fd) = io.borrow_fd(id) {
             prepare_tcp(&fd, self.target.keepalive);
-            let ends = ends(&fd);
-            self.ends = Ends { peer: ends.peer.or(self.ends.peer), local: ends.local };
+            let ends = endpoints(&fd);
+            self.endpoints = Endpoints { peer: ends.peer.or(self.endpoints.peer), local: ends.local };
         }
         self.flush(io, id);
     }

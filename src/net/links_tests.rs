@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::links::{Links, RESOLVE_TIMEOUT, Target};
 use super::resolver::{Lookup, THREADS};
-use crate::runtime::testing::Lone;
+use crate::runtime::testing::TestExecutor;
 use crate::runtime::{Event, SocketId};
 
 const RESOLVED: u32 = 7;
@@ -16,7 +16,7 @@ const RESOLVED: u32 = 7;
 const UNSENT_BYTES: usize = 100;
 
 fn to(host: &str, port: u16) -> Target {
-    Target { host: host.into(), port, from: None, keepalive: Duration::ZERO, unsent_bytes: UNSENT_BYTES, tls: None }
+    Target { host: host.into(), port, from: None, keepalive: Duration::ZERO, max_unsent_bytes: UNSENT_BYTES, tls: None }
 }
 
 fn listen() -> (TcpListener, u16) {
@@ -26,7 +26,7 @@ fn listen() -> (TcpListener, u16) {
 }
 
 /// Ticks until `count` links have connected or failed. Returns each link with its error text.
-fn outcomes(lone: &mut Lone, links: &mut Links, count: usize) -> Vec<(SocketId, Option<String>)> {
+fn outcomes(lone: &mut TestExecutor, links: &mut Links, count: usize) -> Vec<(SocketId, Option<String>)> {
     let mut ended = Vec::new();
     while ended.len() < count {
         lone.tick(|io, event| {
@@ -44,15 +44,15 @@ fn two_addresses(_: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 #[test]
-fn a_link_tries_all_addresses_of_a_name_and_then_says_what_it_was_given() {
-    for mut lone in Lone::with_each_driver() {
+fn a_link_tries_all_addresses_of_a_name_and_then_sends_queued_data() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (listener, port) = listen();
         let mut links = Links::with_lookup(RESOLVED, two_addresses);
         let link = links.open(&mut lone.io, to("two", port));
         assert!(links.send(&mut lone.io, link, b"early"));
         assert_eq!(outcomes(&mut lone, &mut links, 1), [(link, None)]);
         let (mut peer, address) = listener.accept().expect("the link");
-        let ends = links.ends(link).expect("it is open").clone();
+        let ends = links.endpoints(link).expect("it is open").clone();
         assert_eq!((ends.peer, ends.local), (listener.local_addr().ok(), Some(address)));
         lone.tick(|io, event| drop(links.on_event(io, event)));
         let mut said = [0; 5];
@@ -63,7 +63,7 @@ fn a_link_tries_all_addresses_of_a_name_and_then_says_what_it_was_given() {
 
 #[test]
 fn a_link_fails_with_the_error_of_its_last_address() {
-    for mut lone in Lone::with_each_driver() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (listener, port) = listen();
         drop(listener);
         let mut links = Links::with_lookup(RESOLVED, two_addresses);
@@ -71,7 +71,7 @@ fn a_link_fails_with_the_error_of_its_last_address() {
         let refused = io::Error::from_raw_os_error(libc::ECONNREFUSED).to_string();
         assert_eq!(outcomes(&mut lone, &mut links, 1), [(link, Some(refused))]);
         links.close(&mut lone.io, link);
-        assert!(links.ends(link).is_none() && lone.io.fd(link).is_none());
+        assert!(links.endpoints(link).is_none() && lone.io.fd(link).is_none());
     }
 }
 
@@ -81,7 +81,7 @@ fn a_name_without_addresses_has_an_error_of_its_own() {
         (|_| Ok(Vec::new()), "the name has no address"),
         (|name| Err(io::Error::other(format!("nobody knows {name}"))), "nobody knows it"),
     ];
-    for mut lone in Lone::with_each_driver() {
+    for mut lone in TestExecutor::with_each_driver() {
         for (lookup, error) in LOOKUPS {
             let mut links = Links::with_lookup(RESOLVED, lookup);
             let link = links.open(&mut lone.io, to("it", 1));
@@ -102,7 +102,7 @@ fn names_that_hang_hold_up_no_others_and_take_no_more_threads() {
         }
         two_addresses(name)
     }
-    let mut lone = Lone::with_each_driver().next().expect("epoll");
+    let mut lone = TestExecutor::with_each_driver().next().expect("epoll");
     let (_listener, port) = listen();
     let mut links = Links::with_lookup(RESOLVED, lookup);
     let mut open = |links: &mut Links, name: String| links.open(&mut lone.io, to(&name, port));
@@ -113,7 +113,7 @@ fn names_that_hang_hold_up_no_others_and_take_no_more_threads() {
     assert_eq!(outcomes(&mut lone, &mut links, 1), [(good, None)]);
 
     hanging.extend((0..THREADS).map(|link| links.open(&mut lone.io, to(&format!("more-{link}"), port))));
-    links.tend(&mut lone.io, Instant::now() + RESOLVE_TIMEOUT);
+    links.check_timeouts(&mut lone.io, Instant::now() + RESOLVE_TIMEOUT);
     let mut failed = outcomes(&mut lone, &mut links, hanging.len());
     assert!(failed.iter().all(|(_, error)| error.as_deref() == Some("no resolver has answered for 30 s")));
     failed.sort_by_key(|(link, _)| link.index);
@@ -123,8 +123,8 @@ fn names_that_hang_hold_up_no_others_and_take_no_more_threads() {
 }
 
 #[test]
-fn what_waits_for_a_send_is_bounded_and_leaves_in_order() {
-    for mut lone in Lone::with_each_driver() {
+fn the_send_queue_is_bounded_and_ordered() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (listener, port) = listen();
         let mut links = Links::new(RESOLVED);
         let link = links.open(&mut lone.io, to("127.0.0.1", port));

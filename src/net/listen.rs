@@ -69,18 +69,18 @@ pub fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, ListenEr
 
 /// A TCP listener that this process owns.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct OwnListener {
     pub address: SocketAddr,
     /// The inode that identifies the socket in /proc.
     inode: u64,
 }
 
-impl Held {
+impl OwnListener {
     /// Identifies the listener `fd`. Returns `None` for a UNIX socket.
-    pub fn of(fd: BorrowedFd<'_>) -> io::Result<Option<Held>> {
+    pub fn of(fd: BorrowedFd<'_>) -> io::Result<Option<OwnListener>> {
         let Some(address) = SockRef::from(&fd).local_addr()?.as_socket() else { return Ok(None) };
         let inode = File::from(fd.try_clone_to_owned()?).metadata()?.ino();
-        Ok(Some(Held { address, inode }))
+        Ok(Some(OwnListener { address, inode }))
     }
 }
 
@@ -89,7 +89,7 @@ impl Held {
 ///
 /// The shards of a node share a port, so the kernel alone would let a second node bind it too. The timeout covers a
 /// killed process, whose listeners close shortly after it exits.
-pub fn check_free(address: SocketAddr, held: &[Held], timeout: Duration) -> Result<(), ListenError> {
+pub fn check_free(address: SocketAddr, held: &[OwnListener], timeout: Duration) -> Result<(), ListenError> {
     const PAUSE: Duration = Duration::from_millis(10);
     let deadline = Instant::now() + timeout;
     loop {
@@ -117,7 +117,7 @@ pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Fails with `in_use` if another process listens on an overlapping address.
-fn check_others(address: SocketAddr, held: &[Held], in_use: io::Error) -> io::Result<()> {
+fn check_others(address: SocketAddr, held: &[OwnListener], in_use: io::Error) -> io::Result<()> {
     let table = File::open(if address.is_ipv4() { "/proc/self/net/tcp" } else { "/proc/self/net/tcp6" })?;
     for line in BufReader::new(table).lines().skip(1) {
         // Listeners come first.
@@ -219,10 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn only_others_are_in_the_way() {
+    fn only_listeners_of_other_processes_conflict() {
         let [all, one] = ["0.0.0.0:0", "127.0.0.1:0"].map(|address| address.parse::<SocketAddr>().unwrap());
         let own = listen_tcp(one, 1).unwrap();
-        let held = Held::of(own.as_fd()).unwrap().unwrap();
+        let held = OwnListener::of(own.as_fd()).unwrap().unwrap();
         let all = SocketAddr::new(all.ip(), held.address.port());
         check_free(all, &[held], Duration::ZERO).unwrap();
         // Simulates another process that shares the port: this listener is not in `held`.

@@ -16,7 +16,7 @@ mod listen;
 pub mod resolver;
 pub mod tls;
 
-pub use connection::{Ends, allow_delay, ends, hung_up, is_broken, prepare_tcp, refuse};
+pub use connection::{Endpoints, allow_delay, endpoints, hung_up, is_broken, prepare_tcp, refuse};
 pub use links::{Links, Target};
-pub use listen::{Held, ListenError, check_free, listen_tcp, listen_unix, overlap};
+pub use listen::{OwnListener, ListenError, check_free, listen_tcp, listen_unix, overlap};
 pub use resolver::Resolver;

@@ -19,9 +19,9 @@ use crate::runtime::Signal;
 /// The number of concurrent lookups. A few hanging names do not block the others.
 pub const THREADS: usize = 8;
 /// A lookup that takes longer counts as hung. The system resolver gives up after half this time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HUNG_AFTER: Duration = Duration::from_secs(60);
 /// The limit on all threads, including hung ones.
-const MOST_THREADS: usize = 64;
+const MAX_THREADS: usize = 64;
 
 /// A function that resolves a name. The ports of the returned addresses are meaningless.
 pub type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
@@ -37,7 +37,7 @@ pub type Answer = (String, io::Result<Vec<SocketAddr>>);
 pub struct Resolver {
     lookup: Lookup,
     /// Names being looked up, with their start times.
-    asked: Vec<(String, Instant)>,
+    in_flight: Vec<(String, Instant)>,
     /// Names that wait for a thread.
     waiting: VecDeque<String>,
     sender: Sender<Answer>,
@@ -49,7 +49,7 @@ impl Resolver {
     pub fn new(lookup: Lookup) -> io::Result<Resolver> {
         let (sender, receiver) = mpsc::channel();
         let signal = Arc::new(Signal::new()?);
-        Ok(Resolver { lookup, asked: Vec::new(), waiting: VecDeque::new(), sender, receiver, signal })
+        Ok(Resolver { lookup, in_flight: Vec::new(), waiting: VecDeque::new(), sender, receiver, signal })
     }
 
     /// Returns a descriptor that is readable when there are [answers](Resolver::answers).
@@ -57,8 +57,8 @@ impl Resolver {
         self.signal.fd()
     }
 
-    pub fn ask(&mut self, name: &str) {
-        if !self.hopeful().any(|asked| asked == name) && !self.waiting.iter().any(|waiting| waiting == name) {
+    pub fn request(&mut self, name: &str) {
+        if !self.active_lookups().any(|asked| asked == name) && !self.waiting.iter().any(|waiting| waiting == name) {
             self.waiting.push_back(name.to_owned());
             self.start();
         }
@@ -73,8 +73,8 @@ impl Resolver {
         self.signal.take();
         let answers: Vec<Answer> = self.receiver.try_iter().collect();
         for (name, _) in &answers {
-            if let Some(place) = self.asked.iter().position(|(asked, _)| asked == name) {
-                self.asked.remove(place);
+            if let Some(place) = self.in_flight.iter().position(|(asked, _)| asked == name) {
+                self.in_flight.remove(place);
             }
         }
         self.start();
@@ -82,13 +82,13 @@ impl Resolver {
     }
 
     /// Returns the names whose lookups are running and not hung.
-    fn hopeful(&self) -> impl Iterator<Item = &str> {
-        self.asked.iter().filter(|(_, since)| since.elapsed() < PATIENCE).map(|(name, _)| name.as_str())
+    fn active_lookups(&self) -> impl Iterator<Item = &str> {
+        self.in_flight.iter().filter(|(_, since)| since.elapsed() < HUNG_AFTER).map(|(name, _)| name.as_str())
     }
 
     fn start(&mut self) {
-        while self.hopeful().count() < THREADS
-            && self.asked.len() < MOST_THREADS
+        while self.active_lookups().count() < THREADS
+            && self.in_flight.len() < MAX_THREADS
             && let Some(name) = self.waiting.pop_front()
         {
             let (lookup, asked, sender, signal) = (self.lookup, name.clone(), self.sender.clone(), self.signal.clone());
@@ -103,7 +103,7 @@ impl Resolver {
                 let _ = self.sender.send((name.clone(), Err(error)));
                 self.signal.raise();
             }
-            self.asked.push((name, Instant::now()));
+            self.in_flight.push((name, Instant::now()));
         }
     }
 }

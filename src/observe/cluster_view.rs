@@ -14,7 +14,7 @@ use crate::slots::SLOTS;
 
 /// One shard, presented as a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CoreNode {
+pub struct ShardNode {
     /// 40 hex digits.
     pub id: String,
     pub port: u16,
@@ -26,7 +26,7 @@ pub struct CoreNode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterView {
     host: String,
-    nodes: Vec<CoreNode>,
+    nodes: Vec<ShardNode>,
     myself: usize,
     replication_offset: u64,
 }
@@ -34,7 +34,7 @@ pub struct ClusterView {
 impl ClusterView {
     /// Builds the view for `core-endpoints yes`. `nodes` is indexed by shard, and `myself` is the shard that replies.
     /// An empty `host` makes the client keep using the address that it already has.
-    pub fn of_cores(host: String, nodes: Vec<CoreNode>, myself: usize, replication_offset: u64) -> ClusterView {
+    pub fn of_shards(host: String, nodes: Vec<ShardNode>, myself: usize, replication_offset: u64) -> ClusterView {
         debug_assert!(myself < nodes.len());
         debug_assert!(covers_all_slots(&nodes));
         ClusterView { host, nodes, myself, replication_offset }
@@ -46,7 +46,7 @@ impl ClusterView {
         out.array(with_slots().count());
         for node in with_slots() {
             out.array(3);
-            write_ends(out, &node.slots);
+            write_slot_range(out, &node.slots);
             out.array(4);
             out.bulk_str(&self.host);
             out.int(i64::from(node.port));
@@ -63,14 +63,14 @@ impl ClusterView {
             out.map(2);
             out.bulk_str("slots");
             out.array(if node.slots.is_empty() { 0 } else { 2 });
-            write_ends(out, &node.slots);
+            write_slot_range(out, &node.slots);
             out.bulk_str("nodes");
             out.array(1);
             self.write_shard_node(out, node);
         }
     }
 
-    fn write_shard_node(&self, out: &mut Writer<'_>, node: &CoreNode) {
+    fn write_shard_node(&self, out: &mut Writer<'_>, node: &ShardNode) {
         out.map(7);
         out.bulk_str("id");
         out.bulk_str(&node.id);
@@ -141,7 +141,7 @@ impl ClusterView {
 }
 
 /// Writes the first and last slot, unless the range is empty.
-fn write_ends(out: &mut Writer<'_>, slots: &Range<u16>) {
+fn write_slot_range(out: &mut Writer<'_>, slots: &Range<u16>) {
     if !slots.is_empty() {
         out.int(slots.start.into());
         out.int((slots.end - 1).into());
@@ -153,7 +153,7 @@ fn epoch_of(index: usize) -> usize {
     index + 1
 }
 
-fn covers_all_slots(nodes: &[CoreNode]) -> bool {
+fn covers_all_slots(nodes: &[ShardNode]) -> bool {
     let mut next = 0;
     for node in nodes {
         if node.slots.start != next {
@@ -176,21 +176,21 @@ mod tests {
     }
 
     fn one() -> ClusterView {
-        ClusterView::of_cores(String::new(), vec![CoreNode { id: ID.into(), port: 26918, slots: 0..16384 }], 0, 0)
+        ClusterView::of_shards(String::new(), vec![ShardNode { id: ID.into(), port: 26918, slots: 0..16384 }], 0, 0)
     }
 
     fn two() -> ClusterView {
         let nodes = vec![
-            CoreNode { id: "a".repeat(40), port: 7000, slots: 0..8192 },
-            CoreNode { id: "b".repeat(40), port: 60000, slots: 8192..16384 },
+            ShardNode { id: "a".repeat(40), port: 7000, slots: 0..8192 },
+            ShardNode { id: "b".repeat(40), port: 60000, slots: 8192..16384 },
         ];
-        ClusterView::of_cores("10.0.0.1".into(), nodes, 1, 77)
+        ClusterView::of_shards("10.0.0.1".into(), nodes, 1, 77)
     }
 
     /// The expected replies come from redis-server 7.0.15 in cluster mode, with the slot range changed (it owned half
     /// of the slots).
     #[test]
-    fn one_node_reads_as_a_redis_of_its_own() {
+    fn single_node_replies_match_redis() {
         let slots =
             |map: &str| format!("*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n$0\r\n\r\n:26918\r\n$40\r\n{ID}\r\n{map}0\r\n");
         assert_eq!(reply(&one(), Proto::Resp2, ClusterView::write_slots), slots("*"));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_are_nodes() {
+    fn shards_appear_as_nodes() {
         let (a, b) = ("a".repeat(40), "b".repeat(40));
         assert_eq!(
             two().nodes_text(),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn info_says_that_all_is_well() {
+    fn info_reports_a_healthy_cluster() {
         let text = two().info_text();
         assert!(text.starts_with("cluster_state:ok\r\ncluster_slots_assigned:16384\r\n"));
         assert!(
@@ -243,8 +243,8 @@ mod tests {
     }
 
     #[test]
-    fn gaps_and_overlaps_are_seen() {
-        let node = |slots| CoreNode { id: String::new(), port: 0, slots };
+    fn gaps_and_overlaps_are_detected() {
+        let node = |slots| ShardNode { id: String::new(), port: 0, slots };
         assert!(covers_all_slots(&[node(0..101), node(101..101), node(101..16384)]));
         assert!(!covers_all_slots(&[node(0..101), node(102..16384)]));
         assert!(!covers_all_slots(&[node(0..101), node(100..16384)]));

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::commands::Error;
-use crate::commands::secrets::Shown;
+use crate::commands::secrets::RedactedArgs;
 use crate::resp::Writer;
 use crate::types::numbers::parse_i64;
 
@@ -95,12 +95,12 @@ impl CommandLog {
 
     /// Returns whether a command with this duration or size belongs in the log.
     #[inline]
-    pub fn takes(&self, value: u64) -> bool {
+    pub fn should_log(&self, value: u64) -> bool {
         self.threshold >= 0 && value >= self.threshold as u64
     }
 
     /// Logs a command.
-    pub fn push(&mut self, unix_time_seconds: u64, value: u64, args: &Shown<'_>, sender: Sender<'_>) {
+    pub fn push(&mut self, unix_time_seconds: u64, value: u64, args: &RedactedArgs<'_>, sender: Sender<'_>) {
         // Relaxed is enough: the IDs must be unique, but do not synchronize other memory.
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         self.entries.push_back(Entry {
@@ -109,7 +109,7 @@ impl CommandLog {
             value,
             args: trimmed(args),
             client_addr: sender.addr.to_owned(),
-            client_name: shortened(sender.name, MAX_ARG_BYTES),
+            client_name: truncated(sender.name, MAX_ARG_BYTES),
         });
         self.trim();
     }
@@ -130,9 +130,9 @@ impl CommandLog {
     }
 }
 
-fn trimmed(args: &Shown<'_>) -> Vec<Vec<u8>> {
+fn trimmed(args: &RedactedArgs<'_>) -> Vec<Vec<u8>> {
     let kept = if args.len() > MAX_ENTRY_ARGS { MAX_ENTRY_ARGS - 1 } else { args.len() };
-    let mut shown: Vec<Vec<u8>> = (0..kept).map(|i| shortened(args.get(i), MAX_ARG_BYTES)).collect();
+    let mut shown: Vec<Vec<u8>> = (0..kept).map(|i| truncated(args.get(i), MAX_ARG_BYTES)).collect();
     if kept < args.len() {
         shown.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
@@ -140,7 +140,7 @@ fn trimmed(args: &Shown<'_>) -> Vec<Vec<u8>> {
 }
 
 /// Truncates an argument to `max_bytes` and appends a note with the number of omitted bytes.
-pub(super) fn shortened(arg: &[u8], max_bytes: usize) -> Vec<u8> {
+pub(super) fn truncated(arg: &[u8], max_bytes: usize) -> Vec<u8> {
     if arg.len() <= max_bytes {
         return arg.to_vec();
     }
@@ -199,8 +199,8 @@ mod tests {
         words.iter().collect()
     }
 
-    fn plain(args: &OwnedArgs) -> Shown<'_> {
-        Shown::of(None, &args.args())
+    fn plain(args: &OwnedArgs) -> RedactedArgs<'_> {
+        RedactedArgs::of(None, &args.args())
     }
 
     #[test]
@@ -229,15 +229,15 @@ mod tests {
     #[test]
     fn thresholds() {
         let mut log = CommandLog::new(Arc::default(), 10_000, 10);
-        assert!(!log.takes(9_999) && log.takes(10_000));
+        assert!(!log.should_log(9_999) && log.should_log(10_000));
         log.set_threshold(0);
-        assert!(log.takes(0));
+        assert!(log.should_log(0));
         log.set_threshold(-1);
-        assert!(!log.takes(u64::MAX));
+        assert!(!log.should_log(u64::MAX));
     }
 
     #[test]
-    fn logs_of_cores_merge_newest_first() {
+    fn shard_logs_merge_newest_first() {
         let ids = Arc::new(AtomicU64::new(0));
         let (mut a, mut b) = (CommandLog::new(ids.clone(), 0, 3), CommandLog::new(ids, 0, 3));
         for i in 0..10 {

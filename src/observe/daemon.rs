@@ -74,7 +74,7 @@ impl fmt::Display for DaemonError {
 
 impl std::error::Error for DaemonError {}
 
-const IGNORED: [c_int; 3] = [libc::SIGHUP, libc::SIGALRM, libc::SIGXFSZ];
+const IGNORED_SIGNALS: [c_int; 3] = [libc::SIGHUP, libc::SIGALRM, libc::SIGXFSZ];
 
 /// Ignores signals that must not terminate the process.
 ///
@@ -82,7 +82,7 @@ const IGNORED: [c_int; 3] = [libc::SIGHUP, libc::SIGALRM, libc::SIGXFSZ];
 /// stack trace. SIGXFSZ is ignored so that reaching the file size limit is an ordinary write error. Rust's runtime
 /// already ignores SIGPIPE.
 pub fn ignore_signals() {
-    for signal in IGNORED {
+    for signal in IGNORED_SIGNALS {
         sys::ignore_signal(signal);
     }
 }
@@ -90,21 +90,21 @@ pub fn ignore_signals() {
 /// Restores default signal handling in a child process. The child would otherwise inherit the blocked and ignored
 /// signals, and SIGTERM would not stop it.
 pub fn with_default_signals(command: &mut Command) -> &mut Command {
-    sys::reset_signals_in_child(command, &IGNORED)
+    sys::reset_signals_in_child(command, &IGNORED_SIGNALS)
 }
 
 /// The environment variable that controls the allocator's use of huge pages. It is read before `main`.
-const HUGE_PAGES: &str = "MIMALLOC_ALLOW_THP";
+const HUGE_PAGES_VARIABLE: &str = "MIMALLOC_ALLOW_THP";
 
 /// Re-executes the process once with the allocator's huge pages disabled, because they would dominate the memory of a
 /// small process.
 ///
 /// Returns if the variable is already set, by an earlier call or by the operator, or if the exec fails. In that case
 /// the process still works but may use more memory.
-pub fn begin_with_small_pages() {
+pub fn reexec_without_huge_pages() {
     let mut args = env::args_os();
-    if let (None, Some(name), Ok(program)) = (env::var_os(HUGE_PAGES), args.next(), env::current_exe()) {
-        let _ = Command::new(program).arg0(name).args(args).env(HUGE_PAGES, "0").exec();
+    if let (None, Some(name), Ok(program)) = (env::var_os(HUGE_PAGES_VARIABLE), args.next(), env::current_exe()) {
+        let _ = Command::new(program).arg0(name).args(args).env(HUGE_PAGES_VARIABLE, "0").exec();
     }
 }
 
@@ -154,15 +154,15 @@ pub struct Launcher(PipeWriter);
 impl Launcher {
     /// Reports that the node is serving and its PID file exists.
     pub fn ready(self) {
-        self.tell(READY);
+        self.send(READY);
     }
 
     /// Reports that start-up failed. The parent prints `message`.
     pub fn failed(self, message: &str) {
-        self.tell(message.as_bytes());
+        self.send(message.as_bytes());
     }
 
-    fn tell(mut self, message: &[u8]) {
+    fn send(mut self, message: &[u8]) {
         // The write fails only if the parent was killed, and then nothing is waiting for it.
         let _ = self.0.write_all(message);
     }
@@ -195,7 +195,7 @@ fn detach() -> Result<Launcher, DaemonError> {
         }
     }
     let launcher = Launcher(launcher);
-    let detached = take_session(&null);
+    let detached = detach_from_terminal(&null);
     match detached {
         Ok(()) => Ok(launcher),
         Err(error) => {
@@ -205,7 +205,7 @@ fn detach() -> Result<Launcher, DaemonError> {
     }
 }
 
-fn take_session(null: &fs::File) -> Result<(), DaemonError> {
+fn detach_from_terminal(null: &fs::File) -> Result<(), DaemonError> {
     sys::new_session().map_err(DaemonError::Session)?;
     sys::redirect_standard_streams(null).map_err(DaemonError::NullDevice)
 }
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pid_file_comes_and_goes() {
+    fn a_pid_file_is_created_and_removed() {
         let path = temporary("pidfile");
         let file = PidFile::create(&path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), format!("{}\n", std::process::id()));
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn systemd_is_told() {
+    fn systemd_is_notified() {
         let path = temporary("notify");
         let _ = fs::remove_file(&path);
         let socket = UnixDatagram::bind(&path).unwrap();
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn systemd_is_told_through_an_abstract_socket() {
+    fn systemd_is_notified_through_an_abstract_socket() {
         let name = format!("basalt-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(name.as_bytes()).unwrap();
         let socket = UnixDatagram::bind_addr(&address).unwrap();

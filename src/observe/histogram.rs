@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_end_where_redis_ends_them() {
+    fn percentile_edges_match_redis() {
         // Calls of 6 and 20 µs in redis-server 7.0.15: p50=6.015, p99=20.095.
         let mut calls = Histogram::default();
         calls.record(6_000);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_those_of_latency_histogram() {
+    fn steps_match_redis_latency_histogram() {
         // DEBUG SLEEP of 10, 20, 30, 50, 80 and 200 ms in redis-server 7.0.15 fall into these steps.
         let mut calls = Histogram::default();
         for millis in [10, 20, 30, 50, 80, 200] {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_is_counting_together() {
+    fn merging_equals_recording_into_one_histogram() {
         let (mut left, mut right, mut both) = (Histogram::default(), Histogram::default(), Histogram::default());
         for i in 0..2_000u64 {
             let nanos = i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (34 + i % 20);

@@ -41,7 +41,7 @@ pub struct NodeInfo {
 #[derive(Clone, Debug, Default)]
 pub struct BalanceInfo {
     pub changes: u64,
-    pub put_off: u64,
+    pub postponed: u64,
     /// The latest rebalance or postponement, with its reason.
     pub last: String,
     /// The slot ranges and the shards that own them.
@@ -156,7 +156,7 @@ pub struct StatGauges {
     pub pubsub_patterns: u64,
     pub pubsub_shard_channels: u64,
     /// The number of keys that clients wrote to a writable replica and that the replica expires itself.
-    pub own_expiries: u64,
+    pub replica_expiring_keys: u64,
     /// The number of open connections to MIGRATE targets.
     pub migrate_links: u64,
     /// The number of keys tracked for client-side caching. The next two fields count their readers and the broadcast
@@ -304,7 +304,7 @@ impl Section {
     }
 
     /// Returns whether this process has the section. A Sentinel has no sections about data.
-    fn is_of(self, node: &NodeInfo) -> bool {
+    fn applies_to(self, node: &NodeInfo) -> bool {
         use Section::{Clients, Cpu, Sentinel, Server, Stats};
         match node.sentinel {
             _ if self == Section::Tls => node.server.certificates.is_some(),
@@ -356,7 +356,7 @@ impl Sections {
 /// Renders the requested sections, separated by blank lines.
 pub fn render(node: &NodeInfo, sections: &Sections) -> String {
     let mut text = String::with_capacity(8 * 1024);
-    for section in Section::ALL.into_iter().filter(|section| sections.has(*section) && section.is_of(node)) {
+    for section in Section::ALL.into_iter().filter(|section| sections.has(*section) && section.applies_to(node)) {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
@@ -467,7 +467,7 @@ mod tests {
 
     /// Every field of redis-server 7.0.15 is present, in the same order. Redis 7.2 and Basalt only add fields.
     #[test]
-    fn fields_and_their_order_are_those_of_redis() {
+    fn fields_and_their_order_match_redis() {
         let text = render(&node(), &parse(&["all"]));
         let ours: Vec<&str> =
             text.split("\r\n").filter_map(|line| line.split_once(':')).map(|(name, _)| name).collect();
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_of_cores_are_joined() {
+    fn databases_of_shards_are_merged() {
         let core = |keys, expires, avg_ttl_ms| {
             vec![DbInfo { db: 1, keys, expires, avg_ttl_ms, subexpiry: keys }, DbInfo::default()]
         };

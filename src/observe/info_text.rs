@@ -215,7 +215,7 @@ fn persistence(text: &mut String, node: &NodeInfo) {
         "aof_last_bgrewrite_status": "{}", ended(files.last_rewrite);
         "aof_rewrites": "{}", files.rewrites;
         "aof_rewrites_consecutive_failures": "{}", files.rewrite_failures;
-        "aof_last_write_status": "{}", if files.log.is_none_or(|log| log.is_well) { "ok" } else { "err" };
+        "aof_last_write_status": "{}", if files.log.is_none_or(|log| log.last_write_ok) { "ok" } else { "err" };
         "aof_last_cow_size": "0";
         "module_fork_in_progress": "0";
         "module_fork_last_cow_size": "0";
@@ -277,7 +277,7 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "latest_fork_usec": "0";
         "total_forks": "0";
         "migrate_cached_sockets": "{}", gauges.migrate_links;
-        "slave_expires_tracked_keys": "{}", gauges.own_expiries;
+        "slave_expires_tracked_keys": "{}", gauges.replica_expiring_keys;
         "active_defrag_hits": "0";
         "active_defrag_misses": "0";
         "active_defrag_key_hits": "0";
@@ -405,7 +405,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
     lines!(text,
         "active_shards": "{}", node.active_shards;
         "rebalances": "{}", node.balance.changes;
-        "rebalances_put_off": "{}", node.balance.put_off;
+        "rebalances_put_off": "{}", node.balance.postponed;
         "last_rebalance": "{}", node.balance.last.replace([',', '=', ':'], ";");
         "slot_map": "{}", node.balance.slot_map;
     );

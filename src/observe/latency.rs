@@ -192,7 +192,7 @@ pub fn write_histogram(out: &mut Writer<'_>, names: &[String], stats: &[CommandS
     let shown: Vec<(&String, &CommandStats)> = if wanted.is_empty() {
         called().collect()
     } else {
-        wanted.iter().flat_map(|wanted| called().filter(|(name, _)| is_of(name, wanted))).collect()
+        wanted.iter().flat_map(|wanted| called().filter(|(name, _)| matches_command(name, wanted))).collect()
     };
     out.map(shown.len());
     for (name, stats) in shown {
@@ -202,7 +202,7 @@ pub fn write_histogram(out: &mut Writer<'_>, names: &[String], stats: &[CommandS
 }
 
 /// Returns whether `name` is the command `wanted` or one of its subcommands.
-fn is_of(name: &str, wanted: &[u8]) -> bool {
+fn matches_command(name: &str, wanted: &[u8]) -> bool {
     let name = name.as_bytes();
     name.len() >= wanted.len()
         && name[..wanted.len()].eq_ignore_ascii_case(wanted)
@@ -229,7 +229,7 @@ mod tests {
     use crate::resp::{Proto, written};
 
     #[test]
-    fn one_sample_a_second_and_a_bounded_history() {
+    fn history_is_bounded_and_keeps_one_sample_per_second() {
         let mut monitor = LatencyMonitor::new(5);
         monitor.observe("command", 100, 4);
         assert!(monitor.events().is_empty());
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn monitors_of_cores_are_joined() {
+    fn monitors_of_shards_are_merged() {
         let (mut a, mut b) = (LatencyMonitor::new(1), LatencyMonitor::new(1));
         a.observe("command", 10, 5);
         a.observe("command", 12, 9);

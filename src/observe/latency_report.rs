@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_graph_is_that_of_redis() {
+    fn the_graph_matches_redis() {
         let expected = format!(
             "command - high 200 ms, low 10 ms (all time high 200 ms)\n{}\n   #  \n   |  \n   | o\n_#_|o|\n      \n765321\nssssss\n",
             "-".repeat(80)

@@ -231,14 +231,14 @@ impl LogFile {
     fn append(&mut self, line: &[u8], now: Instant) -> io::Result<()> {
         if now.saturating_duration_since(self.checked) >= REOPEN_CHECK {
             self.checked = now;
-            self.follow();
+            self.reopen_if_rotated();
         }
         self.file.write_all(line)
     }
 
     /// Reopens the path if it names a different file or none. If that fails, logging continues to the old file so that
     /// no lines are lost.
-    fn follow(&mut self) {
+    fn reopen_if_rotated(&mut self) {
         let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
         let at_path = std::fs::metadata(&self.path).map(identity).ok();
         let ours = self.file.metadata().map(identity).ok();
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_have_the_form_of_redis() {
+    fn lines_use_the_redis_format() {
         let text = logged(LogLevel::Debug, |_| {
             tracing::error!("one");
             tracing::warn!("two");
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_file_is_opened_anew() {
+    fn a_moved_file_is_reopened() {
         let folder = folder("logging-moved");
         let path = folder.join("log");
         let mut log = LogFile::open(&path).unwrap();

@@ -5,7 +5,7 @@
 
 use super::info::bytes_to_human;
 use crate::resp::Writer;
-use crate::script::Figures;
+use crate::script::RegistryStats;
 
 /// The memory use below which ratios are meaningless and MEMORY DOCTOR gives no verdict.
 const DOCTOR_MIN_BYTES: u64 = 5 << 20;
@@ -56,7 +56,7 @@ pub struct MemoryInfo {
     pub aof_buffer: u64,
     /// The memory of all shards' Lua interpreters, which scripts and functions share.
     pub lua: u64,
-    pub scripts: Figures,
+    pub scripts: RegistryStats,
     pub lazyfree_pending_objects: u64,
     pub lazyfreed_objects: u64,
     pub keys: u64,
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn derived_figures() {
+    fn derived_values() {
         let memory = healthy();
         assert_eq!(memory.overhead(), 4 << 20);
         assert_eq!(memory.dataset(), 96 << 20);

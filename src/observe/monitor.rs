@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use crate::commands::Flags;
-use crate::commands::secrets::Shown;
+use crate::commands::secrets::RedactedArgs;
 use crate::types::quote::Quoted;
 
 /// Where a monitored command came from.
@@ -22,7 +22,7 @@ pub fn is_shown(flags: Flags) -> bool {
 }
 
 /// Appends the line for a command: a simple string reply, ready to be sent.
-pub fn write_line(line: &mut Vec<u8>, now_us: u64, db: usize, source: Source<'_>, args: &Shown<'_>) {
+pub fn write_line(line: &mut Vec<u8>, now_us: u64, db: usize, source: Source<'_>, args: &RedactedArgs<'_>) {
     // Writing to a `Vec` cannot fail.
     let _ = write!(line, "+{}.{:06} [{db} ", now_us / 1_000_000, now_us % 1_000_000);
     let _ = match source {
@@ -45,13 +45,13 @@ mod tests {
     fn line(db: usize, source: Source<'_>, args: &[&[u8]]) -> String {
         let args: OwnedArgs = args.iter().collect();
         let mut line = Vec::new();
-        write_line(&mut line, 1_795_221_921_119_641, db, source, &Shown::of(None, &args.args()));
+        write_line(&mut line, 1_795_221_921_119_641, db, source, &RedactedArgs::of(None, &args.args()));
         String::from_utf8(line).unwrap()
     }
 
     /// The expected lines come from redis-server 7.0.15.
     #[test]
-    fn lines_are_those_of_redis() {
+    fn lines_match_redis() {
         let tcp = Source::Tcp("127.0.0.1:49718");
         assert_eq!(line(0, tcp, &[b"keys", b"*"]), "+1795221921.119641 [0 127.0.0.1:49718] \"keys\" \"*\"\r\n");
         assert_eq!(

@@ -2,7 +2,7 @@
 
 /// The status of snapshots and the append-only file.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub struct PersistenceStatus {
     /// The seconds since the running snapshot started, if there is one.
     pub saving_s: Option<u64>,
     /// Whether the last snapshot succeeded, and its duration in seconds.
@@ -18,14 +18,14 @@ pub struct Figures {
     /// The number of fsyncs that delayed writers.
     pub delayed_syncs: u64,
     /// The status of the append-only file, if it is enabled.
-    pub log: Option<LogFigures>,
+    pub log: Option<AofStatus>,
     pub keys_loaded: u64,
     pub keys_expired: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LogFigures {
-    pub is_well: bool,
+pub struct AofStatus {
+    pub last_write_ok: bool,
     pub bytes: u64,
     pub base_bytes: u64,
     /// The bytes of client writes that are not in the file yet.

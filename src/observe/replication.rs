@@ -28,7 +28,7 @@ pub struct Status {
     pub slot_import_bytes: usize,
     pub slot_export_bytes: usize,
     /// The persistence status.
-    pub files: super::persistence::Figures,
+    pub files: super::persistence::PersistenceStatus,
     /// The time left while a shutdown waits for replicas.
     pub shutdown_in: Option<Duration>,
 }

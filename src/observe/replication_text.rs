@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_under_way() {
+    fn a_load_in_progress() {
         let status = LoadingStatus { is_async: false, started_ms: 10_000, total_bytes: 1000, loaded_bytes: 249 };
         let mut text = String::new();
         loading(&mut text, &status, 12_000);

@@ -32,12 +32,12 @@ impl AddAssign for Usage {
 pub struct SlotStats(Vec<Usage>);
 
 impl SlotStats {
-    pub fn turn(&mut self, on: bool) {
+    pub fn set_enabled(&mut self, on: bool) {
         self.0.resize(if on { SLOTS.into() } else { 0 }, Usage::default());
         self.0.shrink_to_fit();
     }
 
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.0.is_empty()
     }
 
@@ -90,7 +90,7 @@ pub struct Query {
 
 impl Query {
     pub fn parse(args: &Args<'_>, stats: &SlotStats) -> Result<Query, Error> {
-        let metrics = if stats.is_on() { METRICS } else { &METRICS[..1] };
+        let metrics = if stats.is_enabled() { METRICS } else { &METRICS[..1] };
         let all = Query { slots: 0..SLOTS, metrics, order: Order::BySlot, limit: SLOTS.into() };
         if args.is(2, "orderby") {
             return all.ordered(args);

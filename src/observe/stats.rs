@@ -395,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_errors_and_rejections_add_up_over_cores() {
+    fn calls_errors_and_rejections_add_up_across_shards() {
         let (mut a, mut b) = (ShardStats::new(3), ShardStats::new(3));
         a.record_call(1, 400, CallResult::Ok);
         a.record_call(1, 700, CallResult::Failed);

@@ -27,7 +27,7 @@ pub enum Annotation<'a> {
 }
 
 /// Returns the SELECT that switches a reader of the file to `db`; empty for database 0.
-pub fn selecting(db: u64) -> Vec<u8> {
+pub fn select_command(db: u64) -> Vec<u8> {
     let mut command = Vec::new();
     if db > 0 {
         write_command(&mut command, 2, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
@@ -47,7 +47,7 @@ impl<'a> Annotation<'a> {
         };
         out.extend_from_slice(line.as_bytes());
         if let Annotation::Position(position) = self {
-            out.extend(selecting(position.db));
+            out.extend(select_command(position.db));
         }
     }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn annotations_round_trip() {
         let id = "0123456789abcdef0123456789abcdef01234567";
         let mut line = Vec::new();
         Annotation::Position(StreamPosition { db: 3, replication_id: id, offset: 1 << 40 }).write(&mut line);
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn other_lines_say_nothing() {
+    fn other_lines_are_not_annotations() {
         let id = "0123456789abcdef0123456789abcdef01234567";
         for line in ["", "#", "#TS:", "#TS:x", "#REPL:1:2:3", &format!("#REPL:{id}:1"), &format!("#REPL:{id}:1:2:3")] {
             assert!(Annotation::parse(line.as_bytes()).is_none(), "{line}");

@@ -21,7 +21,7 @@ use crate::runtime::Signal;
 
 /// The maximum number of syncs in flight. Overlap spares a client the wait for an earlier sync, and disks can combine
 /// concurrent syncs.
-pub const SYNCS: usize = 3;
+pub const MAX_CONCURRENT_SYNCS: usize = 3;
 
 /// The location of the files.
 #[derive(Clone)]
@@ -64,7 +64,7 @@ pub enum Sync {
     No,
     Yes,
     /// Syncs, but reports the write first, because a reader waits only for the write.
-    Late,
+    AfterReport,
 }
 
 impl Job {
@@ -72,14 +72,14 @@ impl Job {
     fn event(&self) -> &'static str {
         match self {
             Job::Append { sync: Sync::Yes, .. } => "aof-fsync-always",
-            Job::Append { sync: Sync::Late, .. } | Job::Recover => "aof-fsync",
+            Job::Append { sync: Sync::AfterReport, .. } | Job::Recover => "aof-fsync",
             Job::Append { sync: Sync::No, .. } => "aof-write",
             Job::Begin { .. } | Job::Increment { .. } | Job::FinishBase { .. } | Job::AbandonBase => "aof-rename",
         }
     }
 }
 
-pub struct Done {
+pub struct Completion {
     /// For the latency monitor.
     pub event: &'static str,
     pub took: Duration,
@@ -105,7 +105,7 @@ pub enum Outcome {
 
 pub struct AofThreads {
     jobs: Sender<(u64, Job)>,
-    done: Receiver<Done>,
+    completions: Receiver<Completion>,
     /// The thread that exits last. The threads exit once `jobs` is dropped and drained.
     thread: JoinHandle<()>,
     written: Arc<AtomicU64>,
@@ -137,14 +137,14 @@ impl AofThreads {
             // A panic of the previous threads has been logged already.
             let _ = before.map(JoinHandle::join);
             thread::scope(|scope| {
-                for _ in 1..SYNCS {
+                for _ in 1..MAX_CONCURRENT_SYNCS {
                     // If no more threads can be spawned, fewer syncs overlap.
                     let _ = thread::Builder::new().name(NAME.to_owned()).spawn_scoped(scope, || common.run(&sender));
                 }
                 common.run(&sender);
             });
         })?;
-        Ok(AofThreads { jobs, done, thread, written })
+        Ok(AofThreads { jobs, completions: done, thread, written })
     }
 
     /// Lets the threads exit after their last job, and returns the handle for their successors to join.
@@ -152,14 +152,14 @@ impl AofThreads {
         self.thread
     }
 
-    pub fn give(&self, ticket: u64, job: Job) {
+    pub fn submit(&self, ticket: u64, job: Job) {
         // Sending fails only if the threads have panicked. Then no job completes any more and writers wait.
         let _ = self.jobs.send((ticket, job));
     }
 
     /// Returns the jobs completed since the last call.
-    pub fn done(&self) -> Vec<Done> {
-        self.done.try_iter().collect()
+    pub fn completions(&self) -> Vec<Completion> {
+        self.completions.try_iter().collect()
     }
 
     /// Returns the stream offset up to which the file is written, though not necessarily synced.
@@ -194,15 +194,15 @@ struct Work {
 
 /// A thread's own descriptor for the current increment. The kernel reports a write error once per open file.
 #[derive(Default)]
-struct OwnTail(Option<(u64, File)>);
+struct ThreadFile(Option<(u64, File)>);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Common {
-    fn run(&self, done: &Sender<Done>) {
-        let mut tail = OwnTail::default();
+    fn run(&self, done: &Sender<Completion>) {
+        let mut tail = ThreadFile::default();
         while let Some(answer) = self.next(&mut tail) {
             // The job is carried out even if its result is no longer awaited.
             if done.send(answer).is_ok() {
@@ -212,7 +212,7 @@ impl Common {
     }
 
     /// Waits for the next job and runs it. Returns `None` once the channel is closed.
-    fn next(&self, tail: &mut OwnTail) -> Option<Done> {
+    fn next(&self, tail: &mut ThreadFile) -> Option<Completion> {
         let jobs = lock(&self.jobs);
         let (ticket, job) = jobs.recv().ok()?;
         let (event, began) = (job.event(), Instant::now());
@@ -226,7 +226,7 @@ impl Common {
                 let mut result = work.append(tail, &note, &out, at, sync);
                 if let Ok(Some((file, len))) = result {
                     self.written.store(at, Ordering::Release);
-                    if sync == Sync::Late {
+                    if sync == Sync::AfterReport {
                         self.signal.raise();
                     }
                     work.syncs += 1;
@@ -246,7 +246,7 @@ impl Common {
         };
         self.written.store(work.appended, Ordering::Release);
         let (size, base_size) = work.files.as_ref().map_or((0, 0), |files| (files.size(), files.base_size()));
-        Some(Done {
+        Some(Completion {
             event,
             took: began.elapsed(),
             ticket,
@@ -264,7 +264,7 @@ impl Common {
     }
 }
 
-impl OwnTail {
+impl ThreadFile {
     fn is_current(&self, work: &Work) -> bool {
         let generation = work.files.as_ref().map(AppendOnly::generation);
         self.0.as_ref().map(|(generation, _)| *generation) == generation
@@ -275,7 +275,7 @@ impl Work {
     /// Appends, and begins a sync if requested. Returns the file to sync and the length to pass to `end_sync`.
     fn append<'t>(
         &mut self,
-        tail: &'t mut OwnTail,
+        tail: &'t mut ThreadFile,
         note: &[u8],
         out: &Out,
         at: u64,
@@ -294,7 +294,7 @@ impl Work {
         files.append(&pieces)?;
         self.appended = at;
         match (sync, &tail.0) {
-            (Sync::Yes | Sync::Late, Some((_, file))) => Ok(Some((file, files.begin_sync()?))),
+            (Sync::Yes | Sync::AfterReport, Some((_, file))) => Ok(Some((file, files.begin_sync()?))),
             _ => Ok(None),
         }
     }
@@ -371,11 +371,11 @@ mod tests {
 
     /// Checks that after `first_error` and a failed sync, the resume offset equals the file length. Otherwise bytes
     /// would be lost or duplicated.
-    fn goes_on_where_the_file_ends(name: &str, first_error: impl Fn(&mut Work, &std::path::Path)) {
+    fn assert_resumes_at_file_end(name: &str, first_error: impl Fn(&mut Work, &std::path::Path)) {
         let dir = std::env::temp_dir().join(format!("basalt-{name}-{}", std::process::id()));
         let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();
         let mut work = Work { files: Some(files), appended: 0, synced: 0, syncs: 0, broken: None };
-        let mut tail = OwnTail::default();
+        let mut tail = ThreadFile::default();
         work.append(&mut tail, b"abc", &Out::default(), 3, Sync::No).unwrap();
         first_error(&mut work, &dir);
         let (_, len) = work.append(&mut tail, b"de", &Out::default(), 5, Sync::Yes).unwrap().unwrap();
@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn a_sync_fails_after_a_rewrite_could_not_begin() {
-        goes_on_where_the_file_ends("no-increment", |work, dir| {
+        assert_resumes_at_file_end("no-increment", |work, dir| {
             std::fs::create_dir(dir.join("d/f.2.incr.aof")).unwrap();
             let names = Names { folder: "d".into(), file: "f".into() };
             assert!(work.run(Job::Increment { head: Vec::new(), at: 3, base: 0 }, &names).1.is_err());
@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn a_sync_fails_after_descriptors_ran_out() {
-        goes_on_where_the_file_ends("no-descriptor", |work, _| {
+        assert_resumes_at_file_end("no-descriptor", |work, _| {
             work.fail(&io::Error::other("EMFILE"));
             work.recover().unwrap();
         });

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::aof_threads::{AofThreads, Done, Job, Names, Outcome, SYNCS, Sync};
+use super::aof_threads::{AofThreads, Completion, Job, Names, Outcome, MAX_CONCURRENT_SYNCS, Sync};
 use crate::config::AppendFsync;
 use crate::journal::stream::Stream;
 use crate::persistence::{Annotation, AppendOnly, Disk};
@@ -21,13 +21,13 @@ use crate::resp::Out;
 use crate::runtime::Signal;
 
 /// The maximum size of one append job.
-const MOST_BYTES: u64 = 8 << 20;
+const MAX_APPEND_BYTES: u64 = 8 << 20;
 /// The minimum distance between recorded batch ends.
 const MARK_BYTES: u64 = 256 << 10;
 /// This many pending bytes are submitted at once, even if nothing waits for them.
-const MANY_BYTES: u64 = 1 << 20;
+const FLUSH_THRESHOLD_BYTES: u64 = 1 << 20;
 /// How long smaller amounts accumulate when nothing waits for them.
-const GATHER: Duration = Duration::from_millis(100);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Syncs overlap only if one takes longer than this. On a faster disk, overlap shrinks the groups and costs more CPU
 /// time than it saves in waiting.
@@ -47,14 +47,14 @@ const SLOW_WRITE: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// A job that was submitted and has not completed.
-struct Flight {
+struct InFlightJob {
     ticket: u64,
     /// The stream offset at which the job ends, which is also the end of all batches below `number`.
     end: u64,
     number: u64,
     syncs: bool,
     /// No other job is submitted until this one completes.
-    is_alone: bool,
+    is_exclusive: bool,
     began: Instant,
 }
 
@@ -68,7 +68,7 @@ enum Repair {
 }
 
 /// The point where a new base ends and its first increment starts.
-enum Meeting {
+enum BaseCut {
     None,
     /// The cut will be at this offset or later.
     Awaited {
@@ -83,28 +83,28 @@ enum Meeting {
 pub struct AofWriter {
     threads: AofThreads,
     /// Jobs in flight, oldest first.
-    flights: VecDeque<Flight>,
+    in_flight: VecDeque<InFlightJob>,
     tickets: u64,
     /// The file has a base, so appended data survives a restart.
-    pub is_whole: bool,
+    pub has_base: bool,
     /// The writer follows the stream. False before the first base is cut and while the data set is being replaced by
     /// another node's.
     pub follows: bool,
     /// The stream offsets up to which bytes are submitted and synced.
-    given: u64,
+    submitted: u64,
     synced: u64,
     /// All batches below this are on disk.
     pub synced_number: u64,
-    meeting: Meeting,
+    base_cut: BaseCut,
     /// The number of the base that is being written, or of the next one.
     base: u64,
-    given_at: Instant,
+    submitted_at: Instant,
     synced_at: Instant,
     /// How long a sync takes: a moving average.
     sync_time: Duration,
     noted_s: u64,
     /// The end of the last job that ended on a command boundary. An annotation may be inserted only there.
-    whole_end: u64,
+    command_boundary: u64,
     /// A sample of the batch ends not yet submitted, each with the number of the next batch.
     marks: VecDeque<(u64, u64)>,
     /// The replication ID last written to the file.
@@ -133,20 +133,20 @@ impl AofWriter {
         let now = Instant::now();
         Ok(AofWriter {
             threads: AofThreads::start(before, signal, files, names, offset)?,
-            flights: VecDeque::new(),
+            in_flight: VecDeque::new(),
             tickets: 0,
-            is_whole: has_files,
+            has_base: has_files,
             follows: has_files,
-            given: offset,
+            submitted: offset,
             synced: offset,
             synced_number: 0,
-            meeting: Meeting::None,
+            base_cut: BaseCut::None,
             base: 0,
-            given_at: now,
+            submitted_at: now,
             synced_at: now,
             sync_time: Duration::ZERO,
             noted_s: 0,
-            whole_end: offset,
+            command_boundary: offset,
             marks: VecDeque::new(),
             id: String::new(),
             is_closed: false,
@@ -167,35 +167,35 @@ impl AofWriter {
 
     /// Submits the rest of the stream. Call it only before [`Self::end`] or [`Self::suspend`].
     pub fn append_rest(&mut self, stream: &Stream) {
-        if let Some(backlog) = stream.bytes().filter(|_| self.is_whole && self.repair == Repair::None) {
+        if let Some(backlog) = stream.bytes().filter(|_| self.has_base && self.repair == Repair::None) {
             let mut out = Out::default();
-            backlog.read(self.given, usize::MAX, &mut out);
-            self.give(Job::Append { note: Vec::new(), out, at: stream.offset(), sync: Sync::Yes });
-            (self.given, self.whole_end) = (stream.offset(), stream.offset());
+            backlog.read(self.submitted, usize::MAX, &mut out);
+            self.submit(Job::Append { note: Vec::new(), out, at: stream.offset(), sync: Sync::Yes });
+            (self.submitted, self.command_boundary) = (stream.offset(), stream.offset());
         }
     }
 
     /// Marks the end of this node's appends, unless an annotation cannot be written at this point. Appending may resume
     /// afterwards.
     pub fn close(&mut self) {
-        let is_sound = self.is_whole && self.failed.is_none() && self.repair == Repair::None;
-        if self.is_closed || !is_sound || self.given != self.whole_end {
+        let is_sound = self.has_base && self.failed.is_none() && self.repair == Repair::None;
+        if self.is_closed || !is_sound || self.submitted != self.command_boundary {
             return;
         }
         let mut note = Vec::new();
         Annotation::Closed.write(&mut note);
-        self.give_in_turn(Job::Append { note, out: Out::default(), at: self.given, sync: Sync::Yes }, 0, true);
+        self.submit_tracked(Job::Append { note, out: Out::default(), at: self.submitted, sync: Sync::Yes }, 0, true);
         self.is_closed = true;
         // The next append begins with its position.
         self.id.clear();
     }
 
     /// Returns the first stream offset that is not yet safely on disk.
-    pub fn needs(&self) -> Option<u64> {
-        match self.meeting {
+    pub fn needed_offset(&self) -> Option<u64> {
+        match self.base_cut {
             _ if self.follows => Some(self.synced),
-            Meeting::At { offset, .. } => Some(offset),
-            Meeting::None | Meeting::Awaited { .. } => None,
+            BaseCut::At { offset, .. } => Some(offset),
+            BaseCut::None | BaseCut::Awaited { .. } => None,
         }
     }
 
@@ -205,11 +205,11 @@ impl AofWriter {
     /// after a power loss. A failing or slow disk does not keep acknowledged writes from them.
     pub fn sendable(&self, policy: AppendFsync) -> u64 {
         let is_slow = || {
-            let holds_up = |flight: &&Flight| flight.is_alone || flight.end > self.threads.written();
-            self.flights.iter().find(holds_up).is_some_and(|flight| flight.began.elapsed() > SLOW_WRITE)
+            let holds_up = |flight: &&InFlightJob| flight.is_exclusive || flight.end > self.threads.written();
+            self.in_flight.iter().find(holds_up).is_some_and(|flight| flight.began.elapsed() > SLOW_WRITE)
         };
         match policy {
-            _ if !self.is_whole || !self.follows || self.failed.is_some() => u64::MAX,
+            _ if !self.has_base || !self.follows || self.failed.is_some() => u64::MAX,
             AppendFsync::Always => self.synced,
             AppendFsync::Everysec | AppendFsync::No if is_slow() => u64::MAX,
             AppendFsync::Everysec | AppendFsync::No => self.threads.written(),
@@ -217,75 +217,75 @@ impl AofWriter {
     }
 
     /// Whether writers must wait for the disk.
-    pub fn is_late(&self, stream: &Stream) -> bool {
+    pub fn is_lagging(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
-        let is_slow = self.flights.front().is_some_and(|flight| flight.began.elapsed() > LATE_SYNC);
-        is_slow || (self.follows && self.is_whole && unwritten > MOST_WAITING_BYTES)
+        let is_slow = self.in_flight.front().is_some_and(|flight| flight.began.elapsed() > LATE_SYNC);
+        is_slow || (self.follows && self.has_base && unwritten > MOST_WAITING_BYTES)
     }
 
     /// Returns the number of stream bytes that are not synced yet.
-    pub fn behind(&self, stream: &Stream) -> u64 {
+    pub fn unsynced_bytes(&self, stream: &Stream) -> u64 {
         if self.follows { stream.offset().saturating_sub(self.synced) } else { 0 }
     }
 
     /// Whether no work remains, apart from work that a failing disk rejects.
-    pub fn is_at_rest(&self, stream: &Stream) -> bool {
+    pub fn is_idle(&self, stream: &Stream) -> bool {
         let has_failed = self.failed.is_some() && self.repair != Repair::Wanted;
-        self.flights.is_empty() && (has_failed || self.behind(stream) == 0)
+        self.in_flight.is_empty() && (has_failed || self.unsynced_bytes(stream) == 0)
     }
 
     pub fn is_syncing(&self) -> bool {
-        self.flights.iter().any(|flight| flight.syncs)
+        self.in_flight.iter().any(|flight| flight.syncs)
     }
 
     /// Submits a job without tracking it as in flight.
-    fn give(&mut self, job: Job) {
+    fn submit(&mut self, job: Job) {
         self.tickets += 1;
-        self.threads.give(self.tickets, job);
+        self.threads.submit(self.tickets, job);
     }
 
     /// Submits a job that ends at the current `submitted` offset, and tracks it as in flight.
-    fn give_in_turn(&mut self, job: Job, number: u64, syncs: bool) {
+    fn submit_tracked(&mut self, job: Job, number: u64, syncs: bool) {
         let is_alone = !matches!(job, Job::Append { .. });
-        self.give(job);
+        self.submit(job);
         let now = Instant::now();
-        self.given_at = now;
+        self.submitted_at = now;
         self.is_closed = false;
-        self.flights.push_back(Flight { ticket: self.tickets, end: self.given, number, syncs, is_alone, began: now });
+        self.in_flight.push_back(InFlightJob { ticket: self.tickets, end: self.submitted, number, syncs, is_exclusive: is_alone, began: now });
     }
 
     // A new base
 
     /// Prepares for the cut of a new base: bytes after `from` may belong to its increment.
     pub fn await_cut(&mut self, from: u64) {
-        self.meeting = Meeting::Awaited { from };
+        self.base_cut = BaseCut::Awaited { from };
     }
 
     /// Records the position of the awaited cut.
     pub fn cut(&mut self, position: StreamPosition<'_>) {
         let mut head = Vec::new();
         Annotation::Position(position).write(&mut head);
-        self.meeting = Meeting::At { offset: position.offset, head };
+        self.base_cut = BaseCut::At { offset: position.offset, head };
     }
 
     pub fn finish_base(&mut self) {
-        self.give(Job::FinishBase { base: self.base });
+        self.submit(Job::FinishBase { base: self.base });
     }
 
     /// Abandons the base that is being written.
     pub fn abandon_base(&mut self) {
-        self.meeting = Meeting::None;
+        self.base_cut = BaseCut::None;
         self.base += 1;
-        self.follows &= self.is_whole;
-        self.give(Job::AbandonBase);
+        self.follows &= self.has_base;
+        self.submit(Job::AbandonBase);
     }
 
     /// Ends the file because the data set has been replaced. A new file starts with the next base.
     pub fn suspend(&mut self) {
         self.close();
-        self.meeting = Meeting::None;
+        self.base_cut = BaseCut::None;
         self.base += 1;
-        (self.is_whole, self.follows) = (false, false);
+        (self.has_base, self.follows) = (false, false);
         self.failed = None;
     }
 
@@ -310,7 +310,7 @@ impl AofWriter {
         let mut last = None;
         while let Some(mark) = self.marks.front().copied().filter(|(offset, _)| *offset <= limit) {
             self.marks.pop_front();
-            last = Some(mark).filter(|(offset, _)| *offset > self.given || *offset == limit);
+            last = Some(mark).filter(|(offset, _)| *offset > self.submitted || *offset == limit);
         }
         last
     }
@@ -325,39 +325,39 @@ impl AofWriter {
         }
         // If no client waits for syncs, one at a time is enough; appends continue concurrently.
         let max_jobs = match policy {
-            AppendFsync::Always if self.sync_time > SLOW_SYNC => SYNCS,
+            AppendFsync::Always if self.sync_time > SLOW_SYNC => MAX_CONCURRENT_SYNCS,
             AppendFsync::Always => 1,
             AppendFsync::Everysec | AppendFsync::No => 1 + usize::from(self.is_syncing()),
         };
-        let is_full = self.flights.len() >= max_jobs || self.flights.back().is_some_and(|flight| flight.is_alone);
+        let is_full = self.in_flight.len() >= max_jobs || self.in_flight.back().is_some_and(|flight| flight.is_exclusive);
         if is_full || self.repair != Repair::None {
             return self.repair();
         }
         if self.failed.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY) {
             return;
         }
-        let end = match &mut self.meeting {
-            Meeting::None => stream.offset(),
-            Meeting::Awaited { from } => *from,
-            Meeting::At { offset, head } if !self.follows || self.given >= *offset => {
-                if !self.flights.is_empty() {
+        let end = match &mut self.base_cut {
+            BaseCut::None => stream.offset(),
+            BaseCut::Awaited { from } => *from,
+            BaseCut::At { offset, head } if !self.follows || self.submitted >= *offset => {
+                if !self.in_flight.is_empty() {
                     return;
                 }
                 let (at, head) = (*offset, std::mem::take(head));
-                self.meeting = Meeting::None;
+                self.base_cut = BaseCut::None;
                 let base = self.base;
                 let job = if self.follows { Job::Increment { head, at, base } } else { Job::Begin { head, at, base } };
-                (self.given, self.follows) = (at, true);
-                self.synced = if self.is_whole { self.synced } else { at };
-                self.whole_end = at;
-                return self.give_in_turn(job, 0, true);
+                (self.submitted, self.follows) = (at, true);
+                self.synced = if self.has_base { self.synced } else { at };
+                self.command_boundary = at;
+                return self.submit_tracked(job, 0, true);
             }
-            Meeting::At { offset, .. } => *offset,
+            BaseCut::At { offset, .. } => *offset,
         };
         if !self.follows {
             return;
         }
-        let pending = end.saturating_sub(self.given);
+        let pending = end.saturating_sub(self.submitted);
         let unsynced = end.saturating_sub(self.synced);
         let is_sync_due = unsynced > 0
             && match policy {
@@ -368,20 +368,20 @@ impl AofWriter {
             };
         // Only a sync shows that the disk works again.
         let syncs = is_sync_due || self.failed.is_some();
-        let is_asked = is_awaited || matches!(self.meeting, Meeting::At { .. });
-        let is_due = syncs || is_asked || pending >= MANY_BYTES || self.given_at.elapsed() >= GATHER;
+        let is_asked = is_awaited || matches!(self.base_cut, BaseCut::At { .. });
+        let is_due = syncs || is_asked || pending >= FLUSH_THRESHOLD_BYTES || self.submitted_at.elapsed() >= BATCH_DELAY;
         if !is_due || (pending == 0 && (!syncs || self.is_syncing())) {
             return;
         }
         // Stop at a batch end, or the batch would be reported as durable late. A larger batch is split.
-        let limit = end.min(self.given + MOST_BYTES);
+        let limit = end.min(self.submitted + MAX_APPEND_BYTES);
         let mark = self.take_mark(limit);
         let until = mark.map_or(limit, |(offset, _)| offset);
-        let (start, mut out, mut note) = (self.given, Out::default(), Vec::new());
+        let (start, mut out, mut note) = (self.submitted, Out::default(), Vec::new());
         let max_bytes = usize::try_from(until - start).unwrap_or(usize::MAX);
         let taken = stream.bytes().map_or(0, |backlog| backlog.read(start, max_bytes, &mut out));
-        self.given += taken as u64;
-        let may_note = taken > 0 && start == self.whole_end;
+        self.submitted += taken as u64;
+        let may_note = taken > 0 && start == self.command_boundary;
         if may_note && self.id != stream.history().id() {
             self.id = stream.history().id().to_owned();
             Annotation::Position(StreamPosition { db: 0, replication_id: &self.id, offset: start }).write(&mut note);
@@ -390,17 +390,17 @@ impl AofWriter {
             self.noted_s = unix_s;
             Annotation::Time { unix_s }.write(&mut note);
         }
-        let mark = mark.filter(|(offset, _)| *offset == self.given);
+        let mark = mark.filter(|(offset, _)| *offset == self.submitted);
         if mark.is_some() {
-            self.whole_end = self.given;
+            self.command_boundary = self.submitted;
         }
         let number = mark.map_or(0, |(_, number)| number);
         let sync = match policy {
             _ if !syncs => Sync::No,
             AppendFsync::Always => Sync::Yes,
-            AppendFsync::Everysec | AppendFsync::No => Sync::Late,
+            AppendFsync::Everysec | AppendFsync::No => Sync::AfterReport,
         };
-        self.give_in_turn(Job::Append { note, out, at: self.given, sync }, number, syncs);
+        self.submit_tracked(Job::Append { note, out, at: self.submitted, sync }, number, syncs);
     }
 
     /// Submits the recovery job once it is due and no other job is in flight.
@@ -410,33 +410,33 @@ impl AofWriter {
             Repair::Wanted => true,
             Repair::Later(at) => at <= Instant::now(),
         };
-        if is_due && self.flights.is_empty() {
+        if is_due && self.in_flight.is_empty() {
             self.repair = Repair::Later(Instant::now() + RETRY);
-            self.give_in_turn(Job::Recover, 0, false);
+            self.submit_tracked(Job::Recover, 0, false);
         }
     }
 
     /// Returns the jobs that the I/O threads have completed.
-    pub fn done(&mut self) -> Vec<Done> {
-        self.threads.done()
+    pub fn completions(&mut self) -> Vec<Completion> {
+        self.threads.completions()
     }
 
     /// Whether `done` concerns the base being written rather than an abandoned one.
-    pub fn is_of_base(&self, done: &Done) -> bool {
+    pub fn is_for_current_base(&self, done: &Completion) -> bool {
         done.base == Some(self.base)
     }
 
     /// Processes a completed job. Returns whether it was a successful sync.
-    pub fn take(&mut self, done: &Done) -> bool {
+    pub fn on_completion(&mut self, done: &Completion) -> bool {
         (self.size, self.base_size) = (done.size, done.base_size);
-        let Some(at) = self.flights.iter().position(|flight| flight.ticket == done.ticket) else { return false };
-        let Some(Flight { end, number, syncs, began, .. }) = self.flights.remove(at) else { return false };
+        let Some(at) = self.in_flight.iter().position(|flight| flight.ticket == done.ticket) else { return false };
+        let Some(InFlightJob { end, number, syncs, began, .. }) = self.in_flight.remove(at) else { return false };
         if done.is_broken && self.repair == Repair::None {
             self.repair = Repair::Wanted;
         }
         match &done.result {
             Ok(Outcome::Recovered(offset)) => {
-                self.given = *offset;
+                self.submitted = *offset;
                 // The annotations may have been rolled back too.
                 self.id.clear();
                 self.repair = Repair::None;

@@ -63,13 +63,13 @@ pub struct AppendOnly<S: Storage> {
     /// The last increment, once it is open for appending.
     tail: Option<Tail<S::File>>,
     /// The number of the first increment after the base that is being written.
-    behind_new_base: Option<u64>,
+    first_after_new_base: Option<u64>,
     next_base: u64,
     next_increment: u64,
     /// Whether the manifest describes this set of files. False until the first base is complete.
     has_manifest: bool,
     /// Whether the manifest's rename has been synced.
-    settled: bool,
+    is_manifest_synced: bool,
     base_size: u64,
     generation: u64,
 }
@@ -105,11 +105,11 @@ impl<S: Storage> AppendOnly<S> {
             base: None,
             increments: Vec::new(),
             tail: None,
-            behind_new_base: None,
+            first_after_new_base: None,
             next_base: 1,
             next_increment: 1,
             has_manifest: false,
-            settled: true,
+            is_manifest_synced: true,
             base_size: 0,
             generation: 0,
         }
@@ -135,7 +135,7 @@ impl<S: Storage> AppendOnly<S> {
         files.next_increment = files.increments.last().map_or(1, |last| last.entry.sequence + 1);
         files.base_size = files.base.as_ref().map_or(0, |base| base.len);
         if !manifest.history.is_empty() {
-            files.write_manifest().and_then(|()| files.ensure_manifest()).map_err(|error| files.error(error))?;
+            files.write_manifest().and_then(|()| files.sync_manifest()).map_err(|error| files.error(error))?;
         }
         files.keep_unlisted(&manifest.history).map_err(|error| files.error(error))?;
         files.remove_leftovers(&manifest.history);
@@ -154,7 +154,7 @@ impl<S: Storage> AppendOnly<S> {
         self.new_base();
         self.write_file(&self.names.new_base(), bytes)?;
         self.finish_base()?;
-        self.ensure_manifest()
+        self.sync_manifest()
     }
 
     /// Starts an append-only file whose base is not written yet. Appends go to its first increment, which starts with
@@ -177,7 +177,7 @@ impl<S: Storage> AppendOnly<S> {
         self.storage.create_folder(&self.names.folder)?;
         self.storage.sync_folder("")?;
         if is_first {
-            self.write_file(&self.names.begun(), b"")?;
+            self.write_file(&self.names.creation_marker(), b"")?;
             self.storage.sync_folder(&self.names.folder)?;
         }
         self.add_increment(head)
@@ -248,7 +248,7 @@ impl<S: Storage> AppendOnly<S> {
     /// passes the result and the returned length to [`Self::end_sync`]. Several syncs can be in flight; operations
     /// other than appends must wait for them.
     pub fn begin_sync(&mut self) -> io::Result<u64> {
-        let settled = self.ensure_manifest();
+        let settled = self.sync_manifest();
         let (Some(tail), Some(piece)) = (&mut self.tail, self.increments.last()) else { return settled.map(|()| 0) };
         tail.check()?;
         if settled.is_err() {
@@ -339,14 +339,14 @@ impl<S: Storage> AppendOnly<S> {
         self.tail = Some(Tail { file, synced: len, state: State::Sound });
         self.generation += 1;
         // On failure, the next sync retries this and reports any error.
-        let _ = self.ensure_manifest();
+        let _ = self.sync_manifest();
         Ok(())
     }
 
     /// Returns the path at which to write a new base with [`super::SnapshotFile::at`]. The base must hold the data up
     /// to the start of the current last increment.
     pub fn new_base(&mut self) -> PathBuf {
-        self.behind_new_base = self.increments.last().map(|last| last.entry.sequence);
+        self.first_after_new_base = self.increments.last().map(|last| last.entry.sequence);
         self.storage.path(&self.names.new_base())
     }
 
@@ -355,7 +355,7 @@ impl<S: Storage> AppendOnly<S> {
     pub fn finish_base(&mut self) -> io::Result<()> {
         let result = self.replace_base();
         match result {
-            Ok(()) if self.ensure_manifest().is_ok() => self.remove_leftovers(&[]),
+            Ok(()) if self.sync_manifest().is_ok() => self.remove_leftovers(&[]),
             // The next sync makes the manifest durable. The old files are removed with the next base or at the next
             // start.
             Ok(()) => {}
@@ -365,7 +365,7 @@ impl<S: Storage> AppendOnly<S> {
     }
 
     fn replace_base(&mut self) -> io::Result<()> {
-        let Some(first) = self.behind_new_base else { return Err(io::Error::other("no base is being written")) };
+        let Some(first) = self.first_after_new_base else { return Err(io::Error::other("no base is being written")) };
         let entry = Entry { name: self.names.base(self.next_base), sequence: self.next_base };
         let name = self.names.within(&entry.name);
         self.storage.rename(&self.names.new_base(), &name)?;
@@ -381,7 +381,7 @@ impl<S: Storage> AppendOnly<S> {
             (self.base, self.increments, self.has_manifest) = (base, increments, has_manifest);
             return Err(error);
         }
-        self.behind_new_base = None;
+        self.first_after_new_base = None;
         self.next_base += 1;
         self.base_size = self.size();
         Ok(())
@@ -389,7 +389,7 @@ impl<S: Storage> AppendOnly<S> {
 
     /// Discards the unfinished base.
     pub fn abandon_base(&mut self) {
-        self.behind_new_base = None;
+        self.first_after_new_base = None;
         // The files may not exist. Any leftover is removed with the next base or at the next start.
         for name in [self.names.new_base(), self.names.within(&self.names.base(self.next_base))] {
             let _ = self.storage.remove(&name);
@@ -418,7 +418,7 @@ impl<S: Storage> AppendOnly<S> {
         self.storage.sync_folder(folder).map_err(|error| Error::io(self.storage.path(folder), error))
     }
 
-    fn is_there(&self, name: &str) -> Result<bool, Error> {
+    fn exists(&self, name: &str) -> Result<bool, Error> {
         match self.storage.length(name) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -451,20 +451,20 @@ impl<S: Storage> AppendOnly<S> {
         let may_move = match &manifest {
             Some(manifest) => {
                 let names_it = manifest.base.as_ref().is_some_and(|base| base.name == single);
-                names_it && manifest.increments.is_empty() && !self.is_there(&inside)?
+                names_it && manifest.increments.is_empty() && !self.exists(&inside)?
             }
             None => {
                 self.refuse_orphans()?;
                 true
             }
         };
-        if !may_move || !self.is_there(&single)? {
+        if !may_move || !self.exists(&single)? {
             return Ok(manifest);
         }
         self.storage.create_folder(&self.names.folder).map_err(|error| self.error(error))?;
         self.sync_folder("")?;
         let manifest = Manifest { base: Some(Entry { name: single.clone(), sequence: 1 }), ..Manifest::default() };
-        self.replace_manifest(&manifest).and_then(|()| self.ensure_manifest()).map_err(|error| self.error(error))?;
+        self.replace_manifest(&manifest).and_then(|()| self.sync_manifest()).map_err(|error| self.error(error))?;
         self.storage.rename(&single, &inside).map_err(|error| Error::io(self.storage.path(&single), error))?;
         self.sync_folder("")?;
         Ok(Some(manifest))
@@ -493,7 +493,7 @@ impl<S: Storage> AppendOnly<S> {
     /// Fails if parts exist without a manifest, unless they were still being created.
     fn refuse_orphans(&self) -> Result<(), Error> {
         let names = self.storage.list(&self.names.folder).map_err(|error| self.error(error))?;
-        let begun = self.names.begun();
+        let begun = self.names.creation_marker();
         if names.iter().any(|name| self.names.within(name) == begun) {
             return Ok(());
         }
@@ -528,15 +528,15 @@ impl<S: Storage> AppendOnly<S> {
         let temporary = self.names.new_manifest();
         self.write_file(&temporary, manifest.text().as_bytes())?;
         self.storage.rename(&temporary, &self.names.manifest())?;
-        self.settled = false;
+        self.is_manifest_synced = false;
         Ok(())
     }
 
     /// Makes the latest manifest's rename durable.
-    fn ensure_manifest(&mut self) -> io::Result<()> {
-        if !self.settled {
+    fn sync_manifest(&mut self) -> io::Result<()> {
+        if !self.is_manifest_synced {
             self.storage.sync_folder(&self.names.folder)?;
-            self.settled = true;
+            self.is_manifest_synced = true;
         }
         Ok(())
     }
@@ -583,7 +583,7 @@ impl<S: Storage> AppendOnly<S> {
         let is_old = |name: &String| {
             self.names.is_part(name) || self.names.is_temporary(name) || history.iter().any(|entry| entry.name == *name)
         };
-        let begun = self.names.begun();
+        let begun = self.names.creation_marker();
         let mut was_begun = false;
         for name in self.storage.list(&self.names.folder)?.iter().filter(|name| is_old(name) && !is_named(name)) {
             let name = self.names.within(name);

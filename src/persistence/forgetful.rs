@@ -10,30 +10,30 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::Storage;
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 const SECTOR_BYTES: usize = 8;
 
 /// An in-memory file system. Clones share the same files.
 #[derive(Clone)]
-pub struct Forgetful(Arc<Mutex<State>>);
+pub struct SimulatedDisk(Arc<Mutex<State>>);
 
 struct State {
     contents: Vec<Content>,
     /// Maps names to indices in `contents`: as currently visible, and as on disk.
-    seen: BTreeMap<String, usize>,
-    kept: BTreeMap<String, usize>,
+    visible: BTreeMap<String, usize>,
+    durable: BTreeMap<String, usize>,
     /// Directory changes that are not on disk yet.
     renamed: Vec<Vec<(String, Option<usize>)>>,
     /// The number of calls that succeed before one fails.
     fails_after: Option<usize>,
-    dice: Dice,
+    rng: Rng,
 }
 
 #[derive(Default)]
 struct Content {
-    seen: Vec<u8>,
-    kept: Vec<u8>,
+    visible: Vec<u8>,
+    durable: Vec<u8>,
     changes: Vec<Change>,
 }
 
@@ -42,17 +42,17 @@ enum Change {
     Cut { len: usize },
 }
 
-impl Forgetful {
-    pub fn new(seed: u64) -> Forgetful {
+impl SimulatedDisk {
+    pub fn new(seed: u64) -> SimulatedDisk {
         let state = State {
             contents: Vec::new(),
-            seen: BTreeMap::new(),
-            kept: BTreeMap::new(),
+            visible: BTreeMap::new(),
+            durable: BTreeMap::new(),
             renamed: Vec::new(),
             fails_after: None,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
         };
-        Forgetful(Arc::new(Mutex::new(state)))
+        SimulatedDisk(Arc::new(Mutex::new(state)))
     }
 
     /// Makes one call fail after `calls` successful ones. `None` disables failures.
@@ -62,13 +62,13 @@ impl Forgetful {
 
     /// Simulates a power loss and a restart. Open files become invalid.
     pub fn crash(&self) {
-        let State { contents, seen, kept, renamed, dice, fails_after } = &mut *self.state();
+        let State { contents, visible: seen, durable: kept, renamed, rng, fails_after } = &mut *self.state();
         *fails_after = None;
-        for change in renamed.drain(..).filter(|_| dice.below(2) == 0) {
+        for change in renamed.drain(..).filter(|_| rng.below(2) == 0) {
             rename(kept, change);
         }
         for content in contents {
-            content.crash(dice);
+            content.crash(rng);
         }
         let folders: Vec<String> = kept.keys().cloned().collect();
         kept.retain(|name, _| parent(name).is_empty() || folders.iter().any(|folder| folder == parent(name)));
@@ -111,40 +111,40 @@ fn rename(names: &mut BTreeMap<String, usize>, change: Vec<(String, Option<usize
 
 impl State {
     fn rename(&mut self, change: Vec<(String, Option<usize>)>) {
-        rename(&mut self.seen, change.clone());
+        rename(&mut self.visible, change.clone());
         self.renamed.push(change);
     }
 
     fn find(&self, name: &str) -> io::Result<usize> {
-        self.seen.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.visible.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 
 impl Content {
-    fn crash(&mut self, dice: &mut Dice) {
+    fn crash(&mut self, rng: &mut Rng) {
         for change in self.changes.drain(..) {
             match change {
-                Change::Cut { len } if dice.below(2) == 0 => self.kept.truncate(len),
+                Change::Cut { len } if rng.below(2) == 0 => self.durable.truncate(len),
                 Change::Cut { .. } => {}
                 Change::Write { at, bytes } => {
-                    let luck = dice.below(4);
+                    let luck = rng.below(4);
                     for (number, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
-                        if luck == 0 || luck == 1 && dice.below(2) == 0 {
-                            write_at(&mut self.kept, at + number * SECTOR_BYTES, sector);
+                        if luck == 0 || luck == 1 && rng.below(2) == 0 {
+                            write_at(&mut self.durable, at + number * SECTOR_BYTES, sector);
                         }
                     }
                 }
             }
         }
-        self.seen.clone_from(&self.kept);
+        self.visible.clone_from(&self.durable);
     }
 
     /// Persists the changes, except the writes for which `loses` returns true.
     fn sync(&mut self, mut loses: impl FnMut() -> bool) {
         for change in self.changes.drain(..) {
             match change {
-                Change::Cut { len } => self.kept.truncate(len),
-                Change::Write { at, bytes } if !loses() => write_at(&mut self.kept, at, &bytes),
+                Change::Cut { len } => self.durable.truncate(len),
+                Change::Write { at, bytes } if !loses() => write_at(&mut self.durable, at, &bytes),
                 Change::Write { .. } => {}
             }
         }
@@ -159,14 +159,14 @@ fn write_at(bytes: &mut Vec<u8>, at: usize, written: &[u8]) {
     bytes[at..end].copy_from_slice(written);
 }
 
-impl Storage for Forgetful {
+impl Storage for SimulatedDisk {
     type File = usize;
 
     fn create(&self, name: &str) -> io::Result<usize> {
         let mut state = self.call()?;
         if let Ok(there) = state.find(name) {
             let content = &mut state.contents[there];
-            content.seen.clear();
+            content.visible.clear();
             content.changes.push(Change::Cut { len: 0 });
             return Ok(there);
         }
@@ -187,12 +187,12 @@ impl Storage for Forgetful {
         let fails = self.call().is_err();
         let state = &mut *self.state();
         let mut bytes = pieces.iter().flat_map(|piece| piece.iter().copied()).collect::<Vec<u8>>();
-        if fails || state.dice.below(3) == 0 {
-            bytes.truncate(1 + state.dice.below(bytes.len()));
+        if fails || state.rng.below(3) == 0 {
+            bytes.truncate(1 + state.rng.below(bytes.len()));
         }
         let content = &mut state.contents[*file];
-        let (at, written) = (content.seen.len(), bytes.len());
-        content.seen.extend_from_slice(&bytes);
+        let (at, written) = (content.visible.len(), bytes.len());
+        content.visible.extend_from_slice(&bytes);
         content.changes.push(Change::Write { at, bytes });
         if fails { Err(io::Error::from_raw_os_error(libc::ENOSPC)) } else { Ok(written) }
     }
@@ -200,27 +200,27 @@ impl Storage for Forgetful {
     fn truncate(&self, file: &mut usize, len: u64) -> io::Result<()> {
         let mut state = self.call()?;
         let content = &mut state.contents[*file];
-        content.seen.truncate(len as usize);
+        content.visible.truncate(len as usize);
         content.changes.push(Change::Cut { len: len as usize });
         Ok(())
     }
 
     fn sync(&self, file: &mut usize) -> io::Result<()> {
         let result = self.call().map(drop);
-        let State { contents, dice, .. } = &mut *self.state();
-        contents[*file].sync(|| result.is_err() && dice.below(2) == 0);
+        let State { contents, rng, .. } = &mut *self.state();
+        contents[*file].sync(|| result.is_err() && rng.below(2) == 0);
         result
     }
 
     fn read(&self, name: &str, max_bytes: u64) -> io::Result<Vec<u8>> {
         let state = self.call()?;
-        let seen = &state.contents[state.find(name)?].seen;
+        let seen = &state.contents[state.find(name)?].visible;
         Ok(seen[..seen.len().min(max_bytes as usize)].to_vec())
     }
 
     fn length(&self, name: &str) -> io::Result<u64> {
         let state = self.call()?;
-        Ok(state.contents[state.find(name)?].seen.len() as u64)
+        Ok(state.contents[state.find(name)?].visible.len() as u64)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -238,12 +238,12 @@ impl Storage for Forgetful {
     }
 
     fn create_folder(&self, name: &str) -> io::Result<()> {
-        let is_there = self.state().seen.contains_key(name);
+        let is_there = self.state().visible.contains_key(name);
         if is_there { Ok(()) } else { self.create(name).map(drop) }
     }
 
     fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        let State { kept, renamed, .. } = &mut *self.call()?;
+        let State { durable: kept, renamed, .. } = &mut *self.call()?;
         // A rename across folders becomes durable when either folder is synced.
         for change in renamed.extract_if(.., |change| change.iter().any(|(name, _)| parent(name) == folder)) {
             rename(kept, change);
@@ -253,7 +253,7 @@ impl Storage for Forgetful {
 
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
         let state = self.call()?;
-        let names = state.seen.keys().filter(|name| parent(name) == folder);
+        let names = state.visible.keys().filter(|name| parent(name) == folder);
         Ok(names.filter_map(|name| name.rsplit('/').next()).map(str::to_owned).collect())
     }
 

@@ -48,7 +48,7 @@ impl Lock {
     }
 
     /// Whether this is the lock for `path`.
-    pub fn is_of(&self, path: &Path) -> bool {
+    pub fn is_for(&self, path: &Path) -> bool {
         path::absolute(path).is_ok_and(|path| lock_file(&path) == self.path)
     }
 }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_at_a_time_and_each_name_by_itself() {
+    fn each_path_has_its_own_exclusive_lock() {
         let folder = std::env::temp_dir().join(format!("basalt-lock-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let path = folder.join("dump.rdb");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn many_may_want_it_at_once() {
+    fn concurrent_takers_exclude_each_other() {
         let folder = std::env::temp_dir().join(format!("basalt-locks-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let path = folder.join("dump.rdb");

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_writes_is_read_and_written() {
+    fn a_redis_manifest_round_trips() {
         let text = "file appendonly.aof.2.base.rdb seq 2 type b\nfile appendonly.aof.1.incr.aof seq 1 type h\n\
                     file appendonly.aof.3.incr.aof seq 3 type i\nfile \"a \\\"b\\\".4.incr.aof\" seq 4 type i\n";
         let manifest = Manifest {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
+    fn errors_are_reported_with_their_line() {
         let good = "file a seq 1 type b\nfile i seq 2 type i\n";
         for (line, what) in [
             ("file", "without a value"),
@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_manifest_comes_back(names in prop::collection::vec("[^/\0]{3,9}", 1..5), base: bool) {
+        fn any_manifest_round_trips(names in prop::collection::vec("[^/\0]{3,9}", 1..5), base: bool) {
             let mut entries = names.iter().zip(1..).map(|(name, sequence)| entry(&byte_text::encode(name.as_bytes()), sequence));
             let base = if base { entries.next() } else { None };
             let manifest = Manifest { base, increments: entries.collect(), history: vec![entry("h", 9)] };

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_file_gets_the_name() {
+    fn only_a_complete_file_gets_the_final_name() {
         let folder = std::env::temp_dir().join(format!("basalt-snapshot-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let path = folder.join("dump.rdb");

@@ -49,7 +49,7 @@ impl Counts {
 
     /// Returns the count in a subscription confirmation: channels and patterns count together, shard channels
     /// separately.
-    pub fn confirmed(self, kind: Kind) -> usize {
+    pub fn for_confirmation(self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.channels + self.patterns,
             Kind::ShardChannel => self.shard_channels,
@@ -147,7 +147,7 @@ impl Registry {
     }
 
     /// Grows the number of shards. The new shards have no subscribers.
-    pub fn set_cores(&mut self, shards: usize) {
+    pub fn set_shards(&mut self, shards: usize) {
         self.shards = shards;
         for topic in
             [&mut self.channels, &mut self.patterns, &mut self.shard_channels].into_iter().flat_map(Topics::values_mut)
@@ -256,7 +256,7 @@ impl Registry {
     // Other shards
 
     /// Records that another shard has gained or lost a subscriber.
-    pub fn announced(&mut self, kind: Kind, name: &Bytes, shard: ExecutorId, change: Change) {
+    pub fn on_announcement(&mut self, kind: Kind, name: &Bytes, shard: ExecutorId, change: Change) {
         debug_assert!(shard != self.here, "a shard counts its own subscribers itself");
         let shards = self.shards;
         let topics = self.topics_mut(kind);
@@ -282,7 +282,7 @@ impl Registry {
 
     /// Calls `f` for each topic that a message matches: first its channel, then the matching patterns.
     #[inline]
-    pub fn reached(&self, kind: Kind, channel: &[u8], mut f: impl FnMut(Option<&Bytes>, &Topic)) {
+    pub fn for_each_match(&self, kind: Kind, channel: &[u8], mut f: impl FnMut(Option<&Bytes>, &Topic)) {
         if let Some(topic) = self.topics(kind).get(channel) {
             f(None, topic);
         }

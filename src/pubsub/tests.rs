@@ -9,7 +9,7 @@ use super::*;
 use crate::runtime::SocketId;
 use crate::types::glob::{self, Case};
 
-const CORES: usize = 3;
+const SHARDS: usize = 3;
 const CLIENTS: u32 = 4;
 const NAMES: [&str; 6] = ["a", "ab", "abc", "a*", "?b*", "[a-c]"];
 const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
@@ -41,49 +41,49 @@ enum Step {
         client: u32,
     },
     /// One shard receives the oldest announcement from another.
-    Hear {
+    Deliver {
         from: usize,
         to: usize,
     },
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let one = || (0..CORES, 0..CLIENTS, 0..KINDS.len(), 0..NAMES.len());
+    let one = || (0..SHARDS, 0..CLIENTS, 0..KINDS.len(), 0..NAMES.len());
     prop_oneof![
         4 => one().prop_map(|(shard, client, kind, name)| Step::Subscribe { shard, client, kind, name }),
         3 => one().prop_map(|(shard, client, kind, name)| Step::Unsubscribe { shard, client, kind, name }),
-        1 => (0..CORES, 0..CLIENTS).prop_map(|(shard, client)| Step::Leave { shard, client }),
-        4 => (0..CORES, 0..CORES).prop_map(|(from, to)| Step::Hear { from, to }),
+        1 => (0..SHARDS, 0..CLIENTS).prop_map(|(shard, client)| Step::Leave { shard, client }),
+        4 => (0..SHARDS, 0..SHARDS).prop_map(|(from, to)| Step::Deliver { from, to }),
     ]
 }
 
 type Announcement = (Kind, Bytes, Change);
 
-struct Cores {
+struct Shards {
     registries: Vec<Registry>,
     /// The announcements in flight, by (from, to).
-    on_the_way: BTreeMap<(usize, usize), VecDeque<Announcement>>,
+    in_flight: BTreeMap<(usize, usize), VecDeque<Announcement>>,
     /// Every subscription, oldest first.
     model: Vec<(usize, u32, Kind, Bytes)>,
 }
 
-impl Cores {
-    fn new() -> Cores {
-        let registries = (0..CORES).map(|shard| Registry::new(shard, CORES)).collect();
-        Cores { registries, on_the_way: BTreeMap::new(), model: Vec::new() }
+impl Shards {
+    fn new() -> Shards {
+        let registries = (0..SHARDS).map(|shard| Registry::new(shard, SHARDS)).collect();
+        Shards { registries, in_flight: BTreeMap::new(), model: Vec::new() }
     }
 
     fn announce(&mut self, from: usize, kind: Kind, name: &Bytes, change: Change) {
-        for to in (0..CORES).filter(|to| *to != from) {
-            self.on_the_way.entry((from, to)).or_default().push_back((kind, name.clone(), change));
+        for to in (0..SHARDS).filter(|to| *to != from) {
+            self.in_flight.entry((from, to)).or_default().push_back((kind, name.clone(), change));
         }
     }
 
-    fn hear(&mut self, from: usize, to: usize) -> bool {
-        let Some((kind, name, change)) = self.on_the_way.get_mut(&(from, to)).and_then(VecDeque::pop_front) else {
+    fn deliver(&mut self, from: usize, to: usize) -> bool {
+        let Some((kind, name, change)) = self.in_flight.get_mut(&(from, to)).and_then(VecDeque::pop_front) else {
             return false;
         };
-        self.registries[to].announced(kind, &name, from, change);
+        self.registries[to].on_announcement(kind, &name, from, change);
         true
     }
 
@@ -116,8 +116,8 @@ impl Cores {
                     self.announce(shard, kind, &name, Change::Left);
                 }
             }
-            Step::Hear { from, to } => {
-                self.hear(from, to);
+            Step::Deliver { from, to } => {
+                self.deliver(from, to);
             }
         }
     }
@@ -142,7 +142,7 @@ impl Cores {
         }
         for channel in NAMES {
             let mut reached = Vec::new();
-            registry.reached(Kind::Channel, channel.as_bytes(), |pattern, topic| {
+            registry.for_each_match(Kind::Channel, channel.as_bytes(), |pattern, topic| {
                 reached.push((pattern.cloned(), topic.subscribers().collect::<Vec<_>>()));
             });
             reached.retain(|(_, subscribers)| !subscribers.is_empty());
@@ -168,8 +168,8 @@ impl Cores {
 
     /// Delivers all announcements, then checks that every shard has all counts and no name without subscribers.
     fn check_counts(&mut self) {
-        for (from, to) in (0..CORES).flat_map(|from| (0..CORES).map(move |to| (from, to))) {
-            while self.hear(from, to) {}
+        for (from, to) in (0..SHARDS).flat_map(|from| (0..SHARDS).map(move |to| (from, to))) {
+            while self.deliver(from, to) {}
         }
         for registry in &self.registries {
             for kind in KINDS {
@@ -192,10 +192,10 @@ impl Cores {
 proptest! {
     #[test]
     fn registries_agree_with_the_list_of_subscriptions(steps in prop::collection::vec(step(), 1..150)) {
-        let mut shards = Cores::new();
+        let mut shards = Shards::new();
         for step in &steps {
             shards.run(step);
-            (0..CORES).for_each(|shard| shards.check_own(shard));
+            (0..SHARDS).for_each(|shard| shards.check_own(shard));
         }
         shards.check_counts();
     }
@@ -207,16 +207,16 @@ fn a_pattern_reaches_no_shard_channel() {
     assert!(registry.subscribe(Kind::Pattern, Bytes::from_static(b"*"), socket(1)));
     assert!(registry.subscribe(Kind::ShardChannel, Bytes::from_static(b"x"), socket(2)));
     let mut reached = Vec::new();
-    registry.reached(Kind::ShardChannel, b"x", |pattern, topic| {
+    registry.for_each_match(Kind::ShardChannel, b"x", |pattern, topic| {
         assert!(pattern.is_none());
         reached.extend(topic.subscribers());
     });
     assert_eq!(reached, [socket(2)]);
-    registry.reached(Kind::ShardChannel, b"y", |_, _| panic!("there is no subscriber"));
+    registry.for_each_match(Kind::ShardChannel, b"y", |_, _| panic!("there is no subscriber"));
 }
 
 #[test]
-fn an_earlier_socket_in_the_same_place_is_another_client() {
+fn a_reused_socket_slot_is_a_different_client() {
     let mut registry = Registry::new(0, 1);
     let (old, new) = (SocketId { index: 7, generation: 1 }, SocketId { index: 7, generation: 2 });
     registry.subscribe(Kind::Channel, Bytes::from_static(b"x"), old);

@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn has_redis_s_check_value() {
+    fn matches_the_redis_check_value() {
         assert_eq!(crc64(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(crc64(b""), 0);
     }

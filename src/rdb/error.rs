@@ -32,7 +32,7 @@ pub enum Reason {
     Packed,
     NotAScore,
     /// A continuation part of a value whose first part is missing or has another type.
-    PartOfAnother,
+    OrphanPart,
     /// An element occurs twice in its collection.
     DuplicateElement,
     /// Extra bytes follow the value.
@@ -95,7 +95,7 @@ impl fmt::Display for Reason {
             Reason::Empty => f.write_str("a collection without elements"),
             Reason::Stream(flaw) => flaw.fmt(f),
             Reason::Packed => f.write_str("a packed collection is damaged"),
-            Reason::PartOfAnother => f.write_str("a part of a value without its beginning"),
+            Reason::OrphanPart => f.write_str("a part of a value without its beginning"),
             Reason::NotAScore => f.write_str("a score is not a number"),
             Reason::DuplicateElement => f.write_str("an element occurs twice in its collection"),
             Reason::Trailing => f.write_str("a value is followed by more bytes"),
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_say_where_and_what() {
+    fn errors_include_offset_and_reason() {
         let long = Reason::StringLength { len: 5_000_000_000, max: 536_870_912 };
         let text = Error { offset: 1234, reason: long }.to_string();
         assert_eq!(text, "RDB: at byte 1234: string length 5000000000 exceeds proto-max-bulk-len 536870912");

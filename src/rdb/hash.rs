@@ -21,7 +21,7 @@ use super::packed_read::{Listpack, Ziplist, Zipmap};
 use super::packed_write::ListpackWriter;
 use super::string::{self, Compression};
 use super::{Reason, length, take, take_array};
-use crate::types::hash::{Hash, Limits, MOST_EXPIRE_AT_MS, Pair, compact};
+use crate::types::hash::{Hash, Limits, MAX_EXPIRE_AT_MS, Pair, compact};
 use crate::types::packed::Item;
 use crate::types::value::{Kind, Value};
 use crate::types::{Encodings, Object, dict};
@@ -157,13 +157,13 @@ pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Enco
 fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits) -> Result<Value, Reason> {
     let earliest_ms = if kind == EXPIRING { u64::from_le_bytes(take_array(input)?) } else { 1 };
     let count = length::read_plain(input)?;
-    let mut hash = Incoming::new(limits, count);
+    let mut hash = HashBuilder::new(limits, count);
     for _ in 0..count {
         let mut expire_at_ms = match if kind == EXPIRING { length::read_plain(input)? } else { 0 } {
             0 => None,
             // The value 1 means the earliest expiry itself.
             ttl => Some(
-                earliest_ms.checked_add(ttl - 1).filter(|at_ms| *at_ms <= MOST_EXPIRE_AT_MS).ok_or(Reason::Packed)?,
+                earliest_ms.checked_add(ttl - 1).filter(|at_ms| *at_ms <= MAX_EXPIRE_AT_MS).ok_or(Reason::Packed)?,
             ),
         };
         let field = string::read_text(input, max_string_bytes)?;
@@ -172,7 +172,7 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
             expire_at_ms = match u64::from_le_bytes(take_array(input)?) {
                 u64::MAX => None,
                 // Valkey allows later times than Basalt can store. Basalt's maximum is thousands of years away.
-                at_ms if i64::try_from(at_ms).is_ok() => Some(at_ms.clamp(1, MOST_EXPIRE_AT_MS)),
+                at_ms if i64::try_from(at_ms).is_ok() => Some(at_ms.clamp(1, MAX_EXPIRE_AT_MS)),
                 _ => return Err(Reason::Packed),
             };
         }
@@ -185,7 +185,7 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
 fn read_blob(kind: u8, blob: &[u8], limits: Limits) -> Result<Value, Reason> {
     if kind == ZIPMAP {
         let zipmap = Zipmap::new(blob).map_err(|_| Reason::Packed)?;
-        let mut hash = Incoming::new(limits, zipmap.len() as u64);
+        let mut hash = HashBuilder::new(limits, zipmap.len() as u64);
         for (field, value) in zipmap.iter() {
             let (mut field_room, mut value_room) = ([0; _], [0; _]);
             let (field, value) = (field.text(&mut field_room), value.text(&mut value_room));
@@ -213,12 +213,12 @@ fn read_items<'a>(
     if !len.is_multiple_of(parts) {
         return Err(Reason::Packed);
     }
-    let mut hash = Incoming::new(limits, (len / parts) as u64);
+    let mut hash = HashBuilder::new(limits, (len / parts) as u64);
     while let Some(field) = items.next() {
         let value = items.next().ok_or(Reason::Packed)?;
         let expire_at_ms = match if expiring { items.next().ok_or(Reason::Packed)? } else { Item::Int(0) } {
             Item::Int(0) => None,
-            Item::Int(at_ms @ 1..) if at_ms as u64 <= MOST_EXPIRE_AT_MS => Some(at_ms as u64),
+            Item::Int(at_ms @ 1..) if at_ms as u64 <= MAX_EXPIRE_AT_MS => Some(at_ms as u64),
             Item::Int(_) | Item::Str(_) => return Err(Reason::Packed),
         };
         hash.push(field.text(&mut [0; _]), value.text(&mut [0; _]), expire_at_ms)?;
@@ -227,7 +227,7 @@ fn read_items<'a>(
 }
 
 /// Builds a hash from the fields being read.
-struct Incoming {
+struct HashBuilder {
     form: HashEncoding,
     limits: Limits,
     /// Hash codes of the field names, for duplicate detection in a compact hash with many fields.
@@ -240,7 +240,7 @@ enum HashEncoding {
     Full(Hash),
 }
 
-impl Incoming {
+impl HashBuilder {
     /// Creates an empty builder. `fields` is the untrusted count from the data, so no memory is reserved for it.
     fn new(limits: Limits, fields: u64) -> Self {
         let fits = usize::try_from(fields).is_ok_and(|fields| limits.allow_fields(fields));
@@ -286,12 +286,12 @@ impl Incoming {
 /// Returns whether `field`, which is field number `count`, is absent from a compact hash.
 fn is_new(bytes: &[u8], seen: &mut HashSet<u64>, count: usize, field: &[u8]) -> bool {
     if count <= FEW_FIELDS {
-        return compact::prior(bytes, field).is_none();
+        return compact::field_state(bytes, field).is_none();
     }
     if seen.is_empty() {
         seen.extend(compact::fields(bytes).map(|field| dict::hash(field.name.text(&mut [0; _]))));
     }
-    seen.insert(dict::hash(field)) || compact::prior(bytes, field).is_none()
+    seen.insert(dict::hash(field)) || compact::field_state(bytes, field).is_none()
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ const STREAM_LISTPACKS_2: u8 = 19;
 
 /// How a large value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pieces {
+pub enum SplitMode {
     Whole,
     Parts,
 }
@@ -68,8 +68,8 @@ pub struct LargeWriter {
     key: Box<[u8]>,
     /// The frozen clone, or `None` once it has been handed off to be freed.
     object: Option<Object>,
-    pieces: Pieces,
-    place: WriteCursor,
+    pieces: SplitMode,
+    cursor: WriteCursor,
     begun: bool,
     /// A buffer for list nodes, and for elements whose count is not known yet.
     scratch: Vec<u8>,
@@ -81,7 +81,7 @@ pub fn is_large(object: &Object) -> bool {
 }
 
 impl LargeWriter {
-    pub fn new(key: &[u8], object: &Object, expire_at_ms: Option<u64>, access: Access, pieces: Pieces) -> LargeWriter {
+    pub fn new(key: &[u8], object: &Object, expire_at_ms: Option<u64>, access: Access, pieces: SplitMode) -> LargeWriter {
         let mut head = Vec::new();
         write_head(&mut head, expire_at_ms, access);
         let object = object.clone();
@@ -89,18 +89,18 @@ impl LargeWriter {
             Object::Stream(_) => WriteCursor::Blocks(Some(Id::MIN)),
             Object::List(_) | Object::Set(_) | Object::Zset(_) | Object::Hash(_) => WriteCursor::At(0),
         };
-        LargeWriter { head, key: key.into(), object: Some(object), pieces, place, begun: false, scratch: Vec::new() }
+        LargeWriter { head, key: key.into(), object: Some(object), pieces, cursor: place, begun: false, scratch: Vec::new() }
     }
 
     /// Appends a piece of about `budget` bytes.
     pub fn step(&mut self, out: &mut Vec<u8>, budget: usize) -> Piece {
         // Move the object out, so that it can be read while `self` is mutated.
         let Some(object) = self.object.take() else { return Piece::Last };
-        let parts = self.pieces == Pieces::Parts;
+        let parts = self.pieces == SplitMode::Parts;
         if !self.begun || parts {
             self.open_record(out, &object, parts);
         }
-        let more = if parts { self.part(out, &object, budget) } else { self.go_on(out, &object, budget) };
+        let more = if parts { self.write_part(out, &object, budget) } else { self.continue_record(out, &object, budget) };
         self.begun = true;
         if !more {
             lazy_free::free_later(Box::new(object));
@@ -133,7 +133,7 @@ impl LargeWriter {
         }
         if !parts {
             match object {
-                Object::List(list) => length::write(out, packed_write::list::nodes(list)),
+                Object::List(list) => length::write(out, packed_write::list::node_count(list)),
                 Object::Set(_) | Object::Zset(_) | Object::Hash(_) => length::write(out, object.len() as u64),
                 Object::Stream(stream) => length::write(out, stream.log().blocks() as u64),
             }
@@ -141,17 +141,17 @@ impl LargeWriter {
     }
 
     /// Appends the element count and the elements of one part. Returns whether more elements remain.
-    fn part(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
-        if let (Object::Stream(stream), WriteCursor::Blocks(Some(from))) = (object, &mut self.place) {
+    fn write_part(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
+        if let (Object::Stream(stream), WriteCursor::Blocks(Some(from))) = (object, &mut self.cursor) {
             let next = stream::write_part(out, stream, *from, budget, Compression::None);
-            self.place = WriteCursor::Blocks(next);
+            self.cursor = WriteCursor::Blocks(next);
             return next.is_some();
         }
         let mut elements = std::mem::take(&mut self.scratch);
         elements.clear();
         let (mut count, mut more) = (0, true);
         while more && elements.len() < budget {
-            let (written, left) = self.some_elements(&mut elements, object);
+            let (written, left) = self.write_elements(&mut elements, object);
             count += written;
             more = left;
         }
@@ -162,18 +162,18 @@ impl LargeWriter {
     }
 
     /// Appends the next piece of a single record. Returns whether more remains.
-    fn go_on(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
+    fn continue_record(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
         let enough = out.len() + budget;
         let mut more = true;
         while more && out.len() < enough {
-            more = match (object, &mut self.place) {
+            more = match (object, &mut self.cursor) {
                 (Object::Stream(stream), WriteCursor::Blocks(next)) => match *next {
                     Some(from) => {
                         *next = stream::write_blocks(out, stream, from, enough, Compression::None);
                         true
                     }
                     None => {
-                        stream::write_rest(out, stream, stream.len(), Compression::None);
+                        stream::write_metadata(out, stream, stream.len(), Compression::None);
                         false
                     }
                 },
@@ -189,15 +189,15 @@ impl LargeWriter {
                         None => false,
                     }
                 }
-                _ => self.some_elements(out, object).1,
+                _ => self.write_elements(out, object).1,
             };
         }
         more
     }
 
     /// Appends a few elements. Returns their number and whether more remain.
-    fn some_elements(&mut self, out: &mut Vec<u8>, object: &Object) -> (u64, bool) {
-        let WriteCursor::At(at) = &mut self.place else { return (0, false) };
+    fn write_elements(&mut self, out: &mut Vec<u8>, object: &Object) -> (u64, bool) {
+        let WriteCursor::At(at) = &mut self.cursor else { return (0, false) };
         let mut count = 0;
         match object {
             Object::Set(set) => {
@@ -256,7 +256,7 @@ impl std::fmt::Debug for LargeWriter {
 /// Converts a compact collection to a full object, so that more elements can be appended.
 pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
     match kind {
-        Kind::List => Object::List(List::from_compact(bytes, encodings.list_plain_ends)),
+        Kind::List => Object::List(List::from_compact(bytes, encodings.list_compress_depth)),
         Kind::Set => Object::Set(Set::from_compact(bytes)),
         Kind::Zset => Object::Zset(Zset::from_compact(bytes)),
         Kind::Hash => Object::Hash(Hash::from_compact(bytes)),
@@ -270,27 +270,27 @@ pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Resul
         (Object::Set(set), Value::Packed(Kind::Set, bytes)) => add_members(set, SetRef::Compact(bytes)),
         (Object::Set(set), Value::Object(part)) => match &**part {
             Object::Set(part) => add_members(set, SetRef::Full(part)),
-            _ => Err(Reason::PartOfAnother),
+            _ => Err(Reason::OrphanPart),
         },
         (Object::Hash(hash), Value::Packed(Kind::Hash, bytes)) => {
             let mut fields = compact_hash::fields(bytes);
             fields.try_for_each(|field| {
                 let (mut name, mut value) = ([0; _], [0; _]);
-                once(hash.load(field.name.text(&mut name), field.value.text(&mut value), field.expire_at_ms))
+                reject_duplicate(hash.load(field.name.text(&mut name), field.value.text(&mut value), field.expire_at_ms))
             })
         }
         (Object::Hash(hash), Value::Object(part)) => match &**part {
             Object::Hash(part) => {
-                part.iter().try_for_each(|pair| once(hash.load(pair.field(), pair.value(), pair.expire_at_ms())))
+                part.iter().try_for_each(|pair| reject_duplicate(hash.load(pair.field(), pair.value(), pair.expire_at_ms())))
             }
-            _ => Err(Reason::PartOfAnother),
+            _ => Err(Reason::OrphanPart),
         },
         (Object::Zset(zset), Value::Packed(Kind::Zset, bytes)) => {
             let before = zset.len();
             for entry in compact_zset::entries(bytes) {
                 zset.insert(entry.score, entry.name.text(&mut [0; _]));
             }
-            once(zset.len() == before + compact_zset::len(bytes))
+            reject_duplicate(zset.len() == before + compact_zset::len(bytes))
         }
         (Object::Zset(zset), Value::Object(part)) => match &**part {
             Object::Zset(part) => {
@@ -298,9 +298,9 @@ pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Resul
                 for element in part.ascending(0..part.len()) {
                     zset.insert(element.score(), element.name());
                 }
-                once(zset.len() == before + part.len())
+                reject_duplicate(zset.len() == before + part.len())
             }
-            _ => Err(Reason::PartOfAnother),
+            _ => Err(Reason::OrphanPart),
         },
         (Object::List(list), Value::Packed(Kind::List, bytes)) => {
             compact_list::range(bytes, Side::Front, 0, usize::MAX, |item| list.push_item(Side::Back, item));
@@ -313,7 +313,7 @@ pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Resul
                 list.after_loading(encodings.list);
                 Ok(())
             }
-            _ => Err(Reason::PartOfAnother),
+            _ => Err(Reason::OrphanPart),
         },
         (Object::Stream(stream), Value::Object(part)) => match &**part {
             Object::Stream(part) => {
@@ -323,9 +323,9 @@ pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Resul
                     Err(stream::Flaw::Order.into())
                 }
             }
-            _ => Err(Reason::PartOfAnother),
+            _ => Err(Reason::OrphanPart),
         },
-        _ => Err(Reason::PartOfAnother),
+        _ => Err(Reason::OrphanPart),
     }
 }
 
@@ -333,11 +333,11 @@ fn add_members(set: &mut Set, part: SetRef<'_>) -> Result<(), Reason> {
     part.iter().try_for_each(|member| {
         let mut room = [0; _];
         let member = member.text(&mut room);
-        once(set.load(member, part.expiry(member)))
+        reject_duplicate(set.load(member, part.expiry(member)))
     })
 }
 
-fn once(new: bool) -> Result<(), Reason> {
+fn reject_duplicate(new: bool) -> Result<(), Reason> {
     if new { Ok(()) } else { Err(Reason::DuplicateElement) }
 }
 

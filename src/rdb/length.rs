@@ -100,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_length_comes_back(len: u64, shift in 0..64u32, rest: Vec<u8>) {
+        fn any_length_round_trips(len: u64, shift in 0..64u32, rest: Vec<u8>) {
             let len = len >> shift;
             let mut bytes = Vec::new();
             write(&mut bytes, len);

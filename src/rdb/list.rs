@@ -42,7 +42,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
 
 /// Reads a list from `input`.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
-    let mut list = List::new(encodings.list_plain_ends);
+    let mut list = List::new(encodings.list_compress_depth);
     for _ in 0..parts(kind, input)? {
         let container = if kind == QUICKLIST_2 { length::read_plain(input)? } else { 0 };
         let part = string::read_text(input, max_string_bytes)?;
@@ -84,7 +84,7 @@ const PACKED_NODE: u64 = 2;
 
 /// Appends a full list.
 pub fn write(out: &mut Vec<u8>, list: &List, compression: Compression) {
-    length::write(out, super::packed_write::list::nodes(list));
+    length::write(out, super::packed_write::list::node_count(list));
     let mut at = 0;
     let mut node = Vec::new();
     while at < list.len() {

@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_add_up_is_refused() {
+    fn inconsistent_input_is_refused() {
         for (input, len) in [
             (&b"\x02ab"[..], 3),
             (b"\x00a", 2),
@@ -325,7 +325,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_come_back(runs in prop::collection::vec((any::<u8>(), 1..40usize, 1..4u8), 0..60)) {
+        fn any_bytes_round_trip(runs in prop::collection::vec((any::<u8>(), 1..40usize, 1..4u8), 0..60)) {
             let bytes: Vec<u8> =
                 runs.iter().flat_map(|&(byte, len, step)| (0..len).map(move |i| byte.wrapping_add(i as u8 / step))).collect();
             round_trip(&bytes);

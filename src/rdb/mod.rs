@@ -37,7 +37,7 @@ mod zset;
 
 pub use dump::{RestoreError, add_missing_checksum, checked_content, dump, dump_ref, restore, seal};
 pub use error::{Error, Reason};
-pub use large::{LargeWriter, Piece, Pieces, append, is_large, unpacked};
+pub use large::{LargeWriter, Piece, SplitMode, append, is_large, unpacked};
 pub use reader::{FUNCTION, Item, Reader, SIGNATURE_BYTES, has_signature, library_name};
 pub use record::{Access, Record, Records, write_record};
 pub use string::{Compression, Text};

@@ -99,8 +99,8 @@ pub struct Reader {
     max_string_bytes: u64,
     progress: Progress,
     /// The buffer for items that span chunks. Its first `consumed` bytes have already been returned.
-    held: Vec<u8>,
-    given: usize,
+    buffer: Vec<u8>,
+    consumed: usize,
     /// The number of bytes to buffer before the next parse attempt, or 0 if none are needed.
     missing: u64,
 }
@@ -118,7 +118,7 @@ impl Reader {
     /// wrong checksum.
     pub fn new(max_string_bytes: u64, verify: bool) -> Reader {
         let progress = Progress { state: State::Signature, offset: 0, checksum: verify.then(Crc64::new) };
-        Reader { max_string_bytes, progress, held: Vec::new(), given: 0, missing: 0 }
+        Reader { max_string_bytes, progress, buffer: Vec::new(), consumed: 0, missing: 0 }
     }
 
     /// Consumes the next item from `input`, which continues the previous input. Returns `None` if all input was
@@ -130,8 +130,8 @@ impl Reader {
         if self.progress.state == State::Ended || input.is_empty() {
             return Ok(None);
         }
-        if self.holds() {
-            return self.next_held(input);
+        if self.has_buffered() {
+            return self.next_buffered(input);
         }
         let (all, mut rest) = (*input, *input);
         match self.progress.parse(&mut rest, self.max_string_bytes) {
@@ -141,7 +141,7 @@ impl Reader {
                 Ok(Some(item))
             }
             Err(Reason::Incomplete { missing }) => {
-                self.hold(all, missing);
+                self.start_buffering(all, missing);
                 *input = &[];
                 Ok(None)
             }
@@ -151,57 +151,57 @@ impl Reader {
 
     /// Returns the next buffered item after the input has ended, or `None` if no complete item remains.
     pub fn drain(&mut self) -> Result<Option<Item<'_>>, Error> {
-        if self.progress.state == State::Ended || !self.holds() {
+        if self.progress.state == State::Ended || !self.has_buffered() {
             return Ok(None);
         }
-        match self.parse_held() {
+        match self.buffered_item_length() {
             Err(Reason::Incomplete { .. }) => Ok(None),
-            Ok(_) | Err(_) => self.give_held().map(Some),
+            Ok(_) | Err(_) => self.take_buffered().map(Some),
         }
     }
 
     /// Returns whether the next item starts in the buffer.
     #[inline]
-    fn holds(&self) -> bool {
-        self.given < self.held.len()
+    fn has_buffered(&self) -> bool {
+        self.consumed < self.buffer.len()
     }
 
     /// Buffers the start of an incomplete item.
-    fn hold(&mut self, bytes: &[u8], missing: u64) {
-        self.held.clear();
-        self.held.shrink_to(KEEP_BYTES);
-        self.held.extend_from_slice(bytes);
-        self.given = 0;
+    fn start_buffering(&mut self, bytes: &[u8], missing: u64) {
+        self.buffer.clear();
+        self.buffer.shrink_to(KEEP_BYTES);
+        self.buffer.extend_from_slice(bytes);
+        self.consumed = 0;
         self.missing = missing;
     }
 
     /// Continues reading an item that starts in the buffer.
-    fn next_held<'a>(&'a mut self, input: &mut &[u8]) -> Result<Option<Item<'a>>, Error> {
+    fn next_buffered<'a>(&'a mut self, input: &mut &[u8]) -> Result<Option<Item<'a>>, Error> {
         let all = *input;
         loop {
             if self.missing == 0 {
-                match self.parse_held() {
+                match self.buffered_item_length() {
                     Err(Reason::Incomplete { missing }) => {
-                        self.held.drain(..self.given);
-                        self.given = 0;
-                        let length = self.held.len() as u64;
+                        self.buffer.drain(..self.consumed);
+                        self.consumed = 0;
+                        let length = self.buffer.len() as u64;
                         self.missing = if length < SHORT_BYTES as u64 { missing } else { missing.max(length / 2) };
                     }
                     Ok(length) => {
                         // Return the bytes after the item to `input`, as far as they came from this chunk.
-                        let beyond = self.held.len() - self.given - length;
+                        let beyond = self.buffer.len() - self.consumed - length;
                         let back = beyond.min(all.len() - input.len());
                         *input = &all[all.len() - input.len() - back..];
-                        self.held.truncate(self.held.len() - back);
-                        return self.give_held().map(Some);
+                        self.buffer.truncate(self.buffer.len() - back);
+                        return self.take_buffered().map(Some);
                     }
-                    Err(_) => return self.give_held().map(Some),
+                    Err(_) => return self.take_buffered().map(Some),
                 }
             }
             let take = input.len().min(usize::try_from(self.missing).unwrap_or(usize::MAX));
             let (taken, rest) = input.split_at(take);
             *input = rest;
-            self.held.extend_from_slice(taken);
+            self.buffer.extend_from_slice(taken);
             self.missing -= take as u64;
             if self.missing > 0 {
                 return Ok(None);
@@ -210,8 +210,8 @@ impl Reader {
     }
 
     /// Returns the length of the buffered item.
-    fn parse_held(&self) -> Result<usize, Reason> {
-        self.item_length(&self.held[self.given..])
+    fn buffered_item_length(&self) -> Result<usize, Reason> {
+        self.item_length(&self.buffer[self.consumed..])
     }
 
     /// Returns the length of the next item, which starts at `bytes`. A caller that has all the data in memory can check
@@ -223,14 +223,14 @@ impl Reader {
     }
 
     /// Returns the buffered item or its parse error.
-    fn give_held(&mut self) -> Result<Item<'_>, Error> {
-        let held = &self.held[self.given..];
+    fn take_buffered(&mut self) -> Result<Item<'_>, Error> {
+        let held = &self.buffer[self.consumed..];
         let mut rest = held;
         match self.progress.parse(&mut rest, self.max_string_bytes) {
             Ok(item) => {
                 let length = held.len() - rest.len();
                 self.progress.advance(&held[..length], &item)?;
-                self.given += length;
+                self.consumed += length;
                 self.missing = 0;
                 Ok(item)
             }
@@ -245,12 +245,12 @@ impl Reader {
 
     /// Returns the number of bytes consumed so far.
     pub fn offset(&self) -> u64 {
-        self.progress.offset + (self.held.len() - self.given) as u64
+        self.progress.offset + (self.buffer.len() - self.consumed) as u64
     }
 
     /// Call at the end of the input, after [`Reader::drain`] has returned all items. Fails unless the stream has ended.
     pub fn finish(&self) -> Result<(), Error> {
-        if self.has_ended() && self.holds() {
+        if self.has_ended() && self.has_buffered() {
             return Err(self.progress.error(0, Reason::Trailing));
         }
         if self.has_ended() {

@@ -13,7 +13,7 @@
 use super::packed_read::{Intset, Listpack};
 use super::string::{self, Compression};
 use super::{Reason, length, take_array};
-use crate::types::hash::MOST_EXPIRE_AT_MS;
+use crate::types::hash::MAX_EXPIRE_AT_MS;
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, Set, SetRef};
@@ -33,12 +33,12 @@ pub fn type_of(set: &Set) -> u8 {
 
 /// Returns the RDB type byte of a compact set.
 pub fn type_of_packed(bytes: &[u8]) -> u8 {
-    if compact::is_integers(bytes) { INTSET } else { PLAIN }
+    if compact::is_intset(bytes) { INTSET } else { PLAIN }
 }
 
 /// Appends a compact set.
 pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
-    if !compact::is_integers(bytes) {
+    if !compact::is_intset(bytes) {
         return write_members(out, SetRef::Compact(bytes), compression);
     }
     let (width, integers) = compact::integer_bytes(bytes);
@@ -140,7 +140,7 @@ fn read_expiring(input: &mut &[u8], max_string_bytes: u64) -> Result<Set, Reason
     for _ in 0..length::read_plain(input)? {
         let expire_at_ms =
             length::read_plain(input)?.checked_sub(1).map(|later_ms| earliest_ms.saturating_add(later_ms));
-        if expire_at_ms > Some(MOST_EXPIRE_AT_MS) {
+        if expire_at_ms > Some(MAX_EXPIRE_AT_MS) {
             return Err(Reason::Packed);
         }
         if !set.load(&string::read_text(input, max_string_bytes)?, expire_at_ms) {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_follows_from_the_limits() {
+    fn the_limits_decide_the_encoding() {
         let intset = |numbers: std::ops::Range<u16>| {
             let mut blob = vec![2, 0, 0, 0, numbers.len() as u8, 0, 0, 0];
             numbers.for_each(|number| blob.extend_from_slice(&number.to_le_bytes()));
@@ -286,7 +286,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn sets_round_trip(
             texts in prop::collection::btree_set(prop_oneof![
                 prop::collection::vec(any::<u8>(), 0..12),
                 any::<i32>().prop_map(|number| number.to_string().into_bytes()),
@@ -307,7 +307,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_do_harm(kind in prop::sample::select(&[PLAIN, INTSET, LISTPACK, EXPIRING][..]), mut bytes: Vec<u8>, wrap: bool) {
+        fn arbitrary_bytes_do_not_panic(kind in prop::sample::select(&[PLAIN, INTSET, LISTPACK, EXPIRING][..]), mut bytes: Vec<u8>, wrap: bool) {
             if wrap {
                 bytes = as_string(&bytes);
             }

@@ -26,7 +26,7 @@ pub fn type_name(kind: u8) -> Option<&'static str> {
 }
 
 /// Returns the kind of value that a type byte encodes.
-fn owner(kind: u8) -> Result<Kind, Reason> {
+fn value_kind(kind: u8) -> Result<Kind, Reason> {
     Ok(match kind {
         STRING => Kind::String,
         1 | 10 | 14 | 18 => Kind::List,
@@ -41,7 +41,7 @@ fn owner(kind: u8) -> Result<Kind, Reason> {
 /// Fails unless values of this type can be read.
 #[inline]
 pub fn check(kind: u8) -> Result<(), Reason> {
-    owner(kind).map(drop)
+    value_kind(kind).map(drop)
 }
 
 /// Returns the RDB type byte of a value.
@@ -89,7 +89,7 @@ pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
 #[inline]
 pub fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result<&'a [u8], Reason> {
     let all = *input;
-    match owner(kind)? {
+    match value_kind(kind)? {
         Kind::String => string::skip(input, max_string_bytes)?,
         Kind::Set => set::skip(kind, input, max_string_bytes)?,
         Kind::Hash => hash::skip(kind, input, max_string_bytes)?,
@@ -102,7 +102,7 @@ pub fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result
 
 /// Reads a value from `input`.
 pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
-    match owner(kind)? {
+    match value_kind(kind)? {
         Kind::String => string::read(input, max_string_bytes),
         Kind::Set => set::read(kind, input, max_string_bytes, encodings),
         Kind::Hash => hash::read(kind, input, max_string_bytes, encodings),

@@ -8,7 +8,7 @@ use super::packed_write::ListpackWriter;
 use super::string::{self, Compression};
 use super::{Reason, length, take, take_array};
 use crate::types::dict::hash;
-use crate::types::numbers::{general_17, parse_f64_as_c, whole};
+use crate::types::numbers::{general_17, parse_f64_as_c, as_integer};
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::value::{Kind, Value};
 use crate::types::zset::compact::{self, Limits};
@@ -133,7 +133,7 @@ fn read_packed<'a, I: Iterator<Item = Item<'a>>>(
     let fits = len / 2 <= limits.entries;
     if fits
         && len > 0
-        && let Some(bytes) = in_order(items())?
+        && let Some(bytes) = compact_if_sorted(items())?
     {
         return Ok(Value::Packed(Kind::Zset, bytes.into()));
     }
@@ -158,7 +158,7 @@ fn each_pair<'a>(
 
 /// Builds the compact encoding directly if the items are already sorted and their hash codes are distinct. Otherwise
 /// returns `None`.
-fn in_order<'a>(items: impl Iterator<Item = Item<'a>>) -> Result<Option<Vec<u8>>, Reason> {
+fn compact_if_sorted<'a>(items: impl Iterator<Item = Item<'a>>) -> Result<Option<Vec<u8>>, Reason> {
     let (mut bytes, mut hashes, mut before) = (Vec::new(), Vec::new(), None);
     let mut ascends = true;
     each_pair(items, |name, score| {
@@ -184,7 +184,7 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     let mut writer = ListpackWriter::new(&mut listpack);
     for entry in compact::entries(bytes) {
         writer.push(entry.name);
-        match whole(entry.score) {
+        match as_integer(entry.score) {
             Some(number) => writer.push(Item::Int(number)),
             // A listpack stores text that parses as an integer as an integer.
             None => writer.push(Item::of(general_17(entry.score).as_bytes())),
@@ -241,7 +241,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_comes_back(
+        fn sorted_sets_round_trip(
             pairs in prop::collection::btree_map(prop_oneof!["[a-d]{0,4}", "[0-9]{1,20}"], score(), 1..40),
             most in 0usize..40,
         ) {

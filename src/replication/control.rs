@@ -2,7 +2,7 @@
 
 use super::Replication;
 use super::primary::io::Waiting;
-use super::replica::late_reads::Late;
+use super::replica::late_reads::DelayedRequester;
 use crate::commands::Error;
 use crate::runtime;
 use crate::shard::control::{Control, Durability};
@@ -10,7 +10,7 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
 /// A continuation that the control executor runs when an asynchronous step completes.
-pub type Then = Box<dyn FnOnce(&mut Replication, &mut ShardIo)>;
+pub type Continuation = Box<dyn FnOnce(&mut Replication, &mut ShardIo)>;
 
 impl Replication {
     pub(super) fn on_control(&mut self, io: &mut ShardIo, control: Control) {
@@ -18,8 +18,8 @@ impl Replication {
             Control::Cluster(control) => self.on_cluster_control(io, control),
             Control::Migration(report) => self.on_migration_report(io, report),
             Control::Status(answer) => answer.send(io, self.status()),
-            Control::ResetFigures(answer) => {
-                self.reset_figures();
+            Control::ResetStats(answer) => {
+                self.reset_stats();
                 answer.send(io, ());
             }
             Control::Configure { config, answer } => {
@@ -33,7 +33,7 @@ impl Replication {
             Control::ShutDown { how, answer } => self.shut_down(io, how, Some(answer)),
             Control::Save { order, answer } => self.on_save(io, order, answer),
             Control::SaveNow { reloads, answer } => self.save_now(io, reloads, answer),
-            Control::Emptied { changes, answer } => self.save_after_flushall(io, changes, answer),
+            Control::FlushedAll { changes, answer } => self.save_after_flushall(io, changes, answer),
             Control::SyncLog { number, answer } => self.sync_log(io, number, answer),
             Control::MayLog { dir, answer } => {
                 let result = self.prepare_log(&dir);
@@ -46,9 +46,9 @@ impl Replication {
             Control::Sentinel { answer, .. } => answer.send(io, Err(Error::text("ERR This is no Sentinel."))),
             Control::Wait { who, replicas, place, target, timeout_ms } => {
                 let number = self.wait_for(io, Some(replicas), place, target, timeout_ms, Waiting::Client(who));
-                io.post(who.core, Message::order(Order::WaitBegun { who, number }));
+                io.post(who.shard, Message::order(Order::WaitBegun { who, number }));
             }
-            Control::WaitOver(wait) => self.wait_over(io, wait),
+            Control::WaitOver(wait) => self.cancel_wait(io, wait),
             Control::CountAcknowledged { target, answer } => {
                 // Waiting for zero replicas returns the current count at once.
                 self.wait_for(io, Some(0), Durability::Memory, target, 0, Waiting::Count(answer));
@@ -82,9 +82,9 @@ impl Replication {
                 None => self.end_hold(io),
             },
             Control::BarrierPassed { number } => self.barrier_passed(io, number),
-            Control::RestStream(answer) => answer.send(io, self.rest_stream()),
+            Control::PauseStream(answer) => answer.send(io, self.pause_for_slot_move()),
             Control::SlotsMoved { slots, answer } => {
-                self.take_slots(&slots);
+                self.set_slot_map(&slots);
                 if let Some(cluster) = &mut self.cluster {
                     cluster.announce_cores(&self.config, &slots);
                 }
@@ -92,17 +92,17 @@ impl Replication {
             }
             Control::AddShards { links, slots, cpus, answer } => {
                 io.add_links(links);
-                self.take_slots(&slots);
+                self.set_slot_map(&slots);
                 cpus.inspect(|cpus| runtime::bind_to(cpus));
                 answer.send(io, ());
             }
             Control::ResumeStream(answer) => self.resume_stream(io, answer),
-            Control::LateReads { shard } => self.on_late_reads(io, Late::Reads(shard)),
+            Control::LateReads { shard } => self.on_late_reads(io, DelayedRequester::Reads(shard)),
             Control::Applied => self.on_applied_alone(io),
             Control::ApplyFailed { command, error } => self.on_applied_error(&command, &error),
             Control::SnapshotFailed { id, error } => self.on_snapshot_failed(io, id, error),
             Control::SentinelsFound(are_there) => self.on_watchers_found(are_there),
-            Control::KeysCounted { id, keys, expired } => self.sync_counted(io, id, keys, expired),
+            Control::KeysCounted { id, keys, expired } => self.on_keys_counted(io, id, keys, expired),
             Control::ParcelLoaded { id, bytes, result } => {
                 if !self.on_restored(io, id, bytes, &result) {
                     self.on_parcel_loaded(io, id, bytes, result);

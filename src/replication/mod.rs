@@ -34,13 +34,13 @@ use crate::shard::fanout::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
 use cluster::ClusterSide;
-use files::{FILES, Files, Found};
+use files::{FILES, Files, StartupFiles};
 use primary::io::{PrimarySide, SPOOLS};
 use replica::apply::Applier;
 use replica::io::ReplicaSide;
 use replica::late_reads::LateReads;
-use shutdown::Ending;
-use status::Figures;
+use shutdown::PendingShutdown;
+use status::Stats;
 
 /// A continuation that runs after a barrier. It receives the number of the first batch after the barrier.
 type AfterBarrier = Box<dyn FnOnce(&mut Replication, &mut ShardIo, u64)>;
@@ -62,15 +62,15 @@ pub struct Replication {
     /// The continuation of the barrier in progress.
     after_barrier: Option<AfterBarrier>,
     pub primary: PrimarySide,
-    figures: Figures,
+    stats: Stats,
     pub replica: ReplicaSide,
     late_reads: LateReads,
     /// The primary to follow once the node's own stream has ended.
     next_target: Option<PrimaryAddress>,
     /// The shutdown in progress, which waits for the replicas to catch up.
-    ending: Option<Ending>,
+    shutdown: Option<PendingShutdown>,
     /// The number of shutdowns started so far.
-    endings: u64,
+    shutdown_count: u64,
     pub files: Files,
     cluster: Option<Box<ClusterSide>>,
     migrations: cluster::Migrations,
@@ -129,12 +129,12 @@ impl Replication {
         shared: Arc<Shared>,
         config: Arc<Config>,
         commands: Arc<Commands>,
-        found: Found,
+        found: StartupFiles,
         cluster: Option<Box<ClusterSide>>,
     ) -> Replication {
         io.watch(SIGNALS, signals.fd());
         let primary = PrimarySide::new(&config, shared.replication_id.clone());
-        let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.first_slots.copy()));
+        let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.initial_slots.copy()));
         let mut replication = Replication {
             primary,
             replica,
@@ -146,9 +146,9 @@ impl Replication {
             changes: None,
             barriers: VecDeque::new(),
             after_barrier: None,
-            figures: Figures::default(),
-            ending: None,
-            endings: 0,
+            stats: Stats::default(),
+            shutdown: None,
+            shutdown_count: 0,
             files: Files::default(),
             migrations: Default::default(),
             cluster,
@@ -157,7 +157,7 @@ impl Replication {
             stop: false,
         };
         let restores = found.has_data();
-        replication.begin_with(io, found);
+        replication.start_from_files(io, found);
         if let Some(target) = replication.config.replicaof.clone().filter(|_| !restores) {
             // The shards start in that role too.
             replication.change_role(io, Some(target), 0);
@@ -249,9 +249,9 @@ impl Replication {
                 self.end_stream(io, number, Box::new(Replication::follow_next));
             }
             None => {
-                self.owns_position();
+                self.mark_position_known();
                 self.resume_inherited_removals(io);
-                self.tell_primary(io, primary::Event::Promoted);
+                self.drive_primary(io, primary::Event::Promoted);
             }
         }
     }
@@ -270,7 +270,7 @@ impl Replication {
     /// Runs the periodic work, ten times per second.
     pub fn tend(&mut self, io: &mut ShardIo) {
         let counters = self.raw_status().counters;
-        self.figures.sample(clock::unix_us(), &counters);
+        self.stats.sample(clock::unix_us(), &counters);
         self.tend_primary(io);
         self.tend_replica(io);
         self.tend_files(io);
@@ -286,11 +286,11 @@ impl Replication {
         // Handle signals after the messages, which carry the writes acknowledged before the signal. Replicas must get
         // those.
         if mem::take(&mut self.signalled) {
-            self.obey_signals(io);
+            self.handle_signals(io);
         }
         self.end_cluster_tick(io);
         self.drive_migrations(io);
-        self.pump_log(io);
+        self.pump_aof(io);
         self.flush_primary(io);
         self.answer_late_reads(io);
     }
@@ -316,10 +316,10 @@ impl Replication {
         }
     }
 
-    fn obey_signals(&mut self, io: &mut ShardIo) {
+    fn handle_signals(&mut self, io: &mut ShardIo) {
         while let Some(signal) = self.signals.next() {
             warn!("Received {} scheduling shutdown...", signal.name());
-            if signal == Signal::Interrupt && self.ending.is_some() {
+            if signal == Signal::Interrupt && self.shutdown.is_some() {
                 warn!("You insist... exiting now.");
                 self.end_process(io);
             }
@@ -361,7 +361,7 @@ impl Replication {
             | Message::ReadyKeyBack(_)
             | Message::Connection(_)
             | Message::MovedClient(_)
-            | Message::Changed
+            | Message::InvalidationsPending
             | Message::Notice(_)
             | Message::Question(_)
             | Message::Order(_)

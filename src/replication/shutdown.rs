@@ -16,7 +16,7 @@ use crate::shard::orders::Order;
 use crate::shard::{Hold, Message, ShardIo};
 
 /// A shutdown that is waiting for replicas or for files.
-pub struct Ending {
+pub struct PendingShutdown {
     /// Distinguishes this shutdown from an earlier, aborted one.
     number: u64,
     how: Shutdown,
@@ -38,9 +38,9 @@ impl Replication {
     /// `answer` is sent only if the shutdown is aborted.
     pub fn shut_down(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
         if how.saves == Some(false) && self.shared.busy_scripts.load(Ordering::Relaxed) > 0 {
-            return self.end_beside_script(io, how, answer);
+            return self.shut_down_during_script(io, how, answer);
         }
-        if let Some(ending) = &mut self.ending {
+        if let Some(ending) = &mut self.shutdown {
             // A shutdown is in progress, so this request joins it.
             ending.answers.extend(answer);
             let before = ending.how;
@@ -54,15 +54,15 @@ impl Replication {
                 && how.now
                 && self.is_waiting(wait)
             {
-                self.wait_over(io, wait);
-                self.save_last(io);
+                self.cancel_wait(io, wait);
+                self.write_final_files(io);
             } else if how.now {
                 self.after_hand_over(io);
             }
             return;
         }
         let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave());
-        self.begin_ending(Shutdown { fails_over, ..how }, answer);
+        self.register_shutdown(Shutdown { fails_over, ..how }, answer);
         if !fails_over {
             self.stop_writers(io);
         }
@@ -70,7 +70,7 @@ impl Replication {
 
     /// Continues a shutdown that was waiting for the node's slots to be handed over, if any.
     pub(super) fn after_hand_over(&mut self, io: &mut ShardIo) {
-        if self.ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over)) {
+        if self.shutdown.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over)) {
             self.stop_writers(io);
         }
     }
@@ -78,23 +78,23 @@ impl Replication {
     fn stop_writers(&mut self, io: &mut ShardIo) {
         let status = self.status();
         let timeout = Duration::from_secs(self.config.shutdown_timeout.into());
-        let Some(ending) = &mut self.ending else { return };
+        let Some(ending) = &mut self.shutdown else { return };
         ending.deadline = Instant::now() + timeout;
         let (how, ending) = (ending.how, ending.number);
         let waits = !how.now && online(&status).next().is_some() && !timeout.is_zero() && status.link.is_none();
-        if !waits && !self.saves_at_end(how) {
+        if !waits && !self.saves_at_shutdown(how) {
             return self.end_process(io);
         }
         // Lag can be judged only after the barrier: acknowledged writes may still be in flight, and clients write until
         // then.
         let after = move |replication: &mut Replication, io: &mut ShardIo, number| {
-            let is_wanted = |of: &&mut Ending| of.number == ending;
-            let Some(ending) = replication.ending.as_mut().filter(is_wanted) else {
+            let is_wanted = |of: &&mut PendingShutdown| of.number == ending;
+            let Some(ending) = replication.shutdown.as_mut().filter(is_wanted) else {
                 return; // aborted meanwhile
             };
             ending.stopped_at = Some(number);
             if !waits || ending.how.now {
-                return replication.save_last(io);
+                return replication.write_final_files(io);
             }
             let written = WaitFor::Number(number);
             let timeout_ms = timeout.as_millis() as u64;
@@ -102,18 +102,18 @@ impl Replication {
             if replication.is_waiting(wait) {
                 info!("Waiting for replicas before shutting down.");
             }
-            if let Some(ending) = &mut replication.ending {
+            if let Some(ending) = &mut replication.shutdown {
                 ending.wait = Some(wait);
             }
         };
         self.barrier(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: true }, Box::new(after));
     }
 
-    fn begin_ending(&mut self, how: Shutdown, answer: Option<Answer<bool>>) -> &mut Ending {
-        let ending = self.ending.get_or_insert_with(|| {
-            self.endings += 1;
-            let (number, deadline) = (self.endings, Instant::now());
-            Ending {
+    fn register_shutdown(&mut self, how: Shutdown, answer: Option<Answer<bool>>) -> &mut PendingShutdown {
+        let ending = self.shutdown.get_or_insert_with(|| {
+            self.shutdown_count += 1;
+            let (number, deadline) = (self.shutdown_count, Instant::now());
+            PendingShutdown {
                 number,
                 how,
                 saves: false,
@@ -130,25 +130,25 @@ impl Replication {
 
     /// Handles SHUTDOWN NOSAVE during a busy script. No barrier can pass, so it waits only for the logged writes to be
     /// synced.
-    fn end_beside_script(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
-        if !self.has_whole_log() || self.target().is_some() {
+    fn shut_down_during_script(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
+        if !self.has_complete_aof() || self.target().is_some() {
             return self.end_process(io);
         }
         self.order_all(io, || Order::HoldWritesForShutdown);
         let written = self.shared.sequencer.next();
-        self.begin_ending(how, answer).stopped_at = Some(written);
-        self.flush_at_end(io);
+        self.register_shutdown(how, answer).stopped_at = Some(written);
+        self.flush_at_shutdown(io);
     }
 
     /// Whether anything is to be written to disk before the process ends.
-    fn saves_at_end(&self, how: Shutdown) -> bool {
-        how.saves.unwrap_or(!self.config.save.0.is_empty()) || self.has_log()
+    fn saves_at_shutdown(&self, how: Shutdown) -> bool {
+        how.saves.unwrap_or(!self.config.save.0.is_empty()) || self.has_aof()
     }
 
     /// Writes the files, once writers are stopped and the wait for replicas is over.
-    fn save_last(&mut self, io: &mut ShardIo) {
+    fn write_final_files(&mut self, io: &mut ShardIo) {
         let is_replica = self.target().is_some();
-        let Some(ending) = &mut self.ending else { return };
+        let Some(ending) = &mut self.shutdown else { return };
         let how = ending.how;
         if is_replica {
             ending.holds_stream = true;
@@ -156,49 +156,49 @@ impl Replication {
         }
         // Replicas must not get ahead of the position that the files will record.
         let now_ms = self.primary.now_ms();
-        self.primary.machine.end(now_ms);
-        self.act(io);
+        self.primary.machine.begin_shutdown(now_ms);
+        self.run_primary_actions(io);
         if how.saves.unwrap_or(!self.config.save.0.is_empty()) {
             info!("Saving the final RDB snapshot before exiting.");
-            self.save_at_end(io);
-            self.save_what_waits(io);
+            self.save_at_shutdown(io);
+            self.start_scheduled_save(io);
         } else {
-            self.flush_at_end(io);
+            self.flush_at_shutdown(io);
         }
     }
 
     /// Whether the stream has every write made before writers were stopped. The barrier's confirmation can overtake
     /// another shard's last batch.
     pub(super) fn has_last_writes(&self) -> bool {
-        let stopped_at = self.ending.as_ref().and_then(|ending| ending.stopped_at);
+        let stopped_at = self.shutdown.as_ref().and_then(|ending| ending.stopped_at);
         stopped_at.is_some_and(|number| self.primary.machine.stream().next_number() >= number)
     }
 
     /// Continues the shutdown after its final snapshot has ended. Only a failure aborts the shutdown.
-    pub(super) fn saved_last(&mut self, io: &mut ShardIo, result: &Result<(), Failure>) {
-        let Some(ending) = &mut self.ending else { return };
+    pub(super) fn on_final_snapshot(&mut self, io: &mut ShardIo, result: &Result<(), Failure>) {
+        let Some(ending) = &mut self.shutdown else { return };
         ending.saves = false;
         match result {
-            Err(Failure::GivenUp(_)) => self.save_at_end(io),
-            Err(Failure::Broken(_)) if !ending.how.force => self.cannot_end(io),
-            Err(Failure::Broken(_)) | Ok(()) => self.flush_at_end(io),
+            Err(Failure::Cancelled(_)) => self.save_at_shutdown(io),
+            Err(Failure::Broken(_)) if !ending.how.force => self.refuse_shutdown(io),
+            Err(Failure::Broken(_)) | Ok(()) => self.flush_at_shutdown(io),
         }
     }
 
     /// Handles a failure to write the append-only file's first base. Does nothing unless the exit is waiting for it.
-    pub(super) fn no_base_at_end(&mut self, io: &mut ShardIo) {
-        if self.forget_end() {
-            let is_forced = self.ending.as_ref().is_none_or(|ending| ending.how.force);
-            if is_forced { self.end_process(io) } else { self.cannot_end(io) }
+    pub(super) fn on_final_base_failed(&mut self, io: &mut ShardIo) {
+        if self.cancel_exit_wait() {
+            let is_forced = self.shutdown.as_ref().is_none_or(|ending| ending.how.force);
+            if is_forced { self.end_process(io) } else { self.refuse_shutdown(io) }
         }
     }
 
-    fn cannot_end(&mut self, io: &mut ShardIo) {
+    fn refuse_shutdown(&mut self, io: &mut ShardIo) {
         warn!("Error trying to save the DB, can't exit. Make room in 'dir', or end it with SHUTDOWN FORCE.");
         self.abort_shutdown(io);
     }
 
-    pub(super) fn end_waited(&mut self, io: &mut ShardIo, acknowledged: Option<usize>) {
+    pub(super) fn on_shutdown_wait_ended(&mut self, io: &mut ShardIo, acknowledged: Option<usize>) {
         let status = self.status();
         let (in_sync, replicas) = (acknowledged.unwrap_or(0), online(&status).count());
         for replica in online(&status).filter(|replica| in_sync < replicas && replica.offset != status.offset) {
@@ -212,33 +212,33 @@ impl Replication {
             );
         }
         info!("{in_sync} of {replicas} replicas are in sync when shutting down.");
-        self.save_last(io);
+        self.write_final_files(io);
     }
 
     /// Returns how much longer a shutdown may wait for replicas.
     pub(super) fn shutdown_in(&self) -> Option<Duration> {
-        self.ending.as_ref().map(|ending| ending.deadline.saturating_duration_since(Instant::now()))
+        self.shutdown.as_ref().map(|ending| ending.deadline.saturating_duration_since(Instant::now()))
     }
 
     /// Exits without any further waiting.
     pub(super) fn end_process(&mut self, io: &mut ShardIo) {
         self.remove_unfinished(io);
         // Close listeners before clients see the exit: a successor may need the cluster bus port at once.
-        io.keep_listeners(|_, _| false);
+        io.retain_listeners(|_, _| false);
         io.post(0, Message::order(Order::ShutDown));
     }
 
     /// SHUTDOWN ABORT. Returns whether there was a shutdown to abort.
     pub fn abort_shutdown(&mut self, io: &mut ShardIo) -> bool {
-        let Some(Ending { wait, answers, holds_stream, .. }) = self.ending.take() else { return false };
-        self.forget_end();
+        let Some(PendingShutdown { wait, answers, holds_stream, .. }) = self.shutdown.take() else { return false };
+        self.cancel_exit_wait();
         if let Some(wait) = wait {
-            self.wait_over(io, wait);
+            self.cancel_wait(io, wait);
         }
         if holds_stream {
             self.release_stream(io);
         }
-        self.primary.machine.stay();
+        self.primary.machine.cancel_shutdown();
         self.resume_sync(io);
         if let Some(cluster) = &mut self.cluster {
             cluster.stay();

@@ -9,14 +9,14 @@ use crate::observe::stats::Rate;
 
 /// The baseline and the rate samples of the replication counters.
 #[derive(Default)]
-pub struct Figures {
+pub struct Stats {
     /// The counters at the last reset.
-    zero: Counters,
+    baseline: Counters,
     input: Rate,
     output: Rate,
 }
 
-impl Figures {
+impl Stats {
     /// Samples the rates. Called ten times per second.
     pub fn sample(&mut self, now_us: u64, counters: &Counters) {
         self.input.sample(now_us, counters.input_bytes);
@@ -24,12 +24,12 @@ impl Figures {
     }
 
     pub fn reset(&mut self, counters: &Counters) {
-        self.zero = *counters;
+        self.baseline = *counters;
     }
 
     /// Converts lifetime counters into values since the last reset, and fills in the rates.
     pub fn show(&self, counters: &mut Counters) {
-        let zero = &self.zero;
+        let zero = &self.baseline;
         for (counter, zero) in [
             (&mut counters.sync_full, zero.sync_full),
             (&mut counters.sync_partial_ok, zero.sync_partial_ok),
@@ -55,7 +55,7 @@ impl Replication {
             status.slot_import_bytes = self.migrations.received_bytes();
             status.slot_export_bytes = self.migrations.buffered_bytes();
         }
-        self.figures.show(&mut status.counters);
+        self.stats.show(&mut status.counters);
         status
     }
 
@@ -64,17 +64,17 @@ impl Replication {
         let mut status = Status::default();
         self.describe_primary(&mut status);
         self.describe_replica(&mut status);
-        status.files = self.files.figures(self.primary.machine.stream());
+        status.files = self.files.stats(self.primary.machine.stream());
         status.loading = self.files.loading().or(status.loading);
         status.shutdown_in = self.shutdown_in();
         status
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset_figures(&mut self) {
+    pub fn reset_stats(&mut self) {
         let counters = self.raw_status().counters;
-        self.figures.reset(&counters);
-        self.files.reset_figures();
+        self.stats.reset(&counters);
+        self.files.reset_stats();
         if let Some(cluster) = &mut self.cluster {
             cluster.machine.reset_stats();
         }
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn counts_from_the_last_reset_on() {
-        let mut figures = Figures::default();
+        let mut figures = Stats::default();
         let mut counters = Counters { sync_full: 3, input_bytes: 1000, ..Counters::default() };
         figures.sample(0, &counters);
         figures.reset(&counters);

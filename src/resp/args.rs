@@ -145,7 +145,7 @@ impl<'a> Args<'a> {
     /// Returns an owned copy, for work that outlives the receive buffer. Separate allocations are shared, not copied.
     pub fn to_owned(&self) -> OwnedArgs {
         let mut owned = OwnedArgs::default();
-        (0..self.len()).for_each(|i| owned.push_of(self, i));
+        (0..self.len()).for_each(|i| owned.push_from(self, i));
         owned
     }
 }
@@ -165,7 +165,7 @@ impl OwnedArgs {
     }
 
     /// Appends argument `i` of `args`. A separate allocation is shared, not copied.
-    pub fn push_of(&mut self, args: &Args<'_>, i: usize) {
+    pub fn push_from(&mut self, args: &Args<'_>, i: usize) {
         match args.separate(i) {
             Some(big) => self.push_separate(big.clone()),
             None => self.push(args.get(i)),

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::writer::{Out, Proto, Writer};
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 /// Bytes generated at a time: enough to keep a fast reader busy, and roughly a tenth of a millisecond of work.
 pub const PIECE_BYTES: usize = 64 * 1024;
@@ -31,7 +31,7 @@ pub const POOL_BYTES: usize = 1024 * 1024;
 #[derive(Clone)]
 pub enum Attachment {
     Shared(Bytes),
-    Generated(Box<Draws>),
+    Generated(Box<RandomDraws>),
 }
 
 impl Attachment {
@@ -112,9 +112,9 @@ impl Pool {
 
 /// A generator of random elements from a pool, with repetition.
 #[derive(Clone)]
-pub struct Draws {
+pub struct RandomDraws {
     pool: Arc<Pool>,
-    dice: Dice,
+    rng: Rng,
     /// Number of elements not yet started.
     left: u64,
     /// The bytes of the current element that are not yet in a piece.
@@ -122,14 +122,14 @@ pub struct Draws {
     piece: Vec<u8>,
 }
 
-impl Draws {
+impl RandomDraws {
     /// Creates a generator of `count` elements. `pool` must not be empty.
-    pub fn new(pool: Pool, count: u64, dice: Dice) -> Draws {
+    pub fn new(pool: Pool, count: u64, rng: Rng) -> RandomDraws {
         assert!(
             !pool.ends.is_empty() && pool.written.attached.is_empty(),
             "a pool must be non-empty and have no attachments"
         );
-        Draws { pool: Arc::new(pool), dice, left: count, rest: 0..0, piece: Vec::new() }
+        RandomDraws { pool: Arc::new(pool), rng, left: count, rest: 0..0, piece: Vec::new() }
     }
 
     fn next_piece(&mut self) {
@@ -140,7 +140,7 @@ impl Draws {
                     return;
                 }
                 self.left -= 1;
-                self.rest = self.pool.element(self.dice.below(self.pool.ends.len()));
+                self.rest = self.pool.element(self.rng.below(self.pool.ends.len()));
             }
             let taken = self.rest.len().min(PIECE_BYTES - self.piece.len());
             self.piece.extend_from_slice(&self.pool.written.buf[self.rest.start..self.rest.start + taken]);
@@ -153,10 +153,10 @@ impl Draws {
 mod tests {
     use super::*;
 
-    fn draws(members: &[&str], count: u64) -> Draws {
+    fn draws(members: &[&str], count: u64) -> RandomDraws {
         let mut pool = Pool::new(Proto::Resp2);
         members.iter().for_each(|member| pool.add(|out| out.bulk_str(member)));
-        Draws::new(pool, count, Dice::new(7))
+        RandomDraws::new(pool, count, Rng::new(7))
     }
 
     /// Returns all bytes of an attachment, and the length of its longest piece.
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_elements_leave_as_were_promised_in_pieces_of_bounded_size() {
+    fn a_generator_yields_the_announced_elements_in_bounded_pieces() {
         let long = "x".repeat(3 * PIECE_BYTES);
         for (members, count) in [(vec!["a", "bb", ""], 100_000), (vec![long.as_str(), "b"], 20), (vec!["a"], 1)] {
             let mut part = Attachment::Generated(Box::new(draws(&members, count)));

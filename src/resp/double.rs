@@ -6,7 +6,7 @@
 use std::fmt::{self, Write};
 use std::ops::Deref;
 
-use crate::types::numbers::whole;
+use crate::types::numbers::as_integer;
 
 /// The longest text is a sign, `0.`, six zeros and 17 digits.
 const MAX_BYTES: usize = 32;
@@ -34,7 +34,7 @@ impl DoubleText {
         if value == 0.0 || value.is_infinite() {
             return write!(self, "{value}");
         }
-        if let Some(whole) = whole(value) {
+        if let Some(whole) = as_integer(value) {
             return write!(self, "{whole}");
         }
         let mut scientific = Self { bytes: [0; MAX_BYTES], len: 0 };
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_form_is_that_of_redis() {
+    fn the_format_matches_redis() {
         let forms = [
             (3.0, "3"),
             (-0.0, "-0"),

@@ -30,30 +30,30 @@ impl Reply {
 
 /// The input is not a valid reply, or exceeds a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoReply;
+pub struct InvalidReply;
 
 /// Returns the first reply in `input` and its length, or `None` if it is incomplete.
-pub fn parse(input: &[u8]) -> Result<Option<(Reply, usize)>, NoReply> {
+pub fn parse(input: &[u8]) -> Result<Option<(Reply, usize)>, InvalidReply> {
     let mut rest = input;
     let reply = read(&mut rest, MAX_DEPTH)?;
     if reply.is_none() && input.len() >= MAX_REPLY_BYTES {
-        return Err(NoReply);
+        return Err(InvalidReply);
     }
     Ok(reply.map(|reply| (reply, input.len() - rest.len())))
 }
 
-fn read(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, NoReply> {
+fn read(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, InvalidReply> {
     let Some(line) = line(rest) else { return Ok(None) };
-    let (kind, value) = line.split_first().ok_or(NoReply)?;
+    let (kind, value) = line.split_first().ok_or(InvalidReply)?;
     let text = || String::from_utf8_lossy(value).into_owned();
-    let number = || std::str::from_utf8(value).ok().and_then(|text| text.parse::<i64>().ok()).ok_or(NoReply);
+    let number = || std::str::from_utf8(value).ok().and_then(|text| text.parse::<i64>().ok()).ok_or(InvalidReply);
     match kind {
         b'+' => Ok(Some(Reply::Simple(text()))),
         b'-' => Ok(Some(Reply::Error(text()))),
         b':' => number().map(|number| Some(Reply::Int(number))),
         b'$' => match usize::try_from(number()?) {
             Err(_) => Ok(Some(Reply::Null)),
-            Ok(len) if len > MAX_REPLY_BYTES => Err(NoReply),
+            Ok(len) if len > MAX_REPLY_BYTES => Err(InvalidReply),
             Ok(len) => {
                 let Some((bytes, after)) = rest.split_at_checked(len + 2) else { return Ok(None) };
                 *rest = after;
@@ -62,7 +62,7 @@ fn read(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, NoReply> {
         },
         b'*' => match usize::try_from(number()?) {
             Err(_) => Ok(Some(Reply::Null)),
-            Ok(len) if len > MAX_PARTS || depth == 0 => Err(NoReply),
+            Ok(len) if len > MAX_PARTS || depth == 0 => Err(InvalidReply),
             Ok(len) => {
                 let mut parts = Vec::new();
                 for _ in 0..len {
@@ -72,7 +72,7 @@ fn read(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, NoReply> {
                 Ok(Some(Reply::Array(parts)))
             }
         },
-        _ => Err(NoReply),
+        _ => Err(InvalidReply),
     }
 }
 
@@ -109,17 +109,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_is_refused() {
+    fn replies_over_the_limits_are_rejected() {
         let too_deep = "*1\r\n".repeat(MAX_DEPTH + 1);
         for wrong in ["x\r\n", "\r\n", "$9999999\r\n", "*99999\r\n", ":1x\r\n", &too_deep] {
-            assert_eq!(parse(wrong.as_bytes()), Err(NoReply), "{wrong}");
+            assert_eq!(parse(wrong.as_bytes()), Err(InvalidReply), "{wrong}");
         }
-        assert_eq!(parse(&vec![b'+'; MAX_REPLY_BYTES]), Err(NoReply));
+        assert_eq!(parse(&vec![b'+'; MAX_REPLY_BYTES]), Err(InvalidReply));
     }
 
     proptest! {
         #[test]
-        fn nothing_makes_it_panic(bytes in proptest::collection::vec(prop_oneof![Just(b'*'), Just(b'$'), Just(b'1'), Just(b'\r'), Just(b'\n'), any::<u8>()], 0..60)) {
+        fn no_input_causes_a_panic(bytes in proptest::collection::vec(prop_oneof![Just(b'*'), Just(b'$'), Just(b'1'), Just(b'\r'), Just(b'\n'), any::<u8>()], 0..60)) {
             if let Ok(Some((_, len))) = parse(&bytes) {
                 prop_assert!(len <= bytes.len());
             }

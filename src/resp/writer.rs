@@ -9,10 +9,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::attachment::{Attachment, Draws};
+use super::attachment::{Attachment, RandomDraws};
 use super::double::DoubleText;
 use crate::base::memory::Uncounted;
-use crate::types::numbers::whole;
+use crate::types::numbers::as_integer;
 
 /// A value of this many bytes or more is sent from its own allocation; smaller ones are copied into the reply.
 pub const ATTACH_MIN_BYTES: usize = 16 * 1024;
@@ -210,7 +210,7 @@ impl<'a> Writer<'a> {
     /// Limits the reply: strings are omitted once `out` exceeds `max_bytes`. The reply is then incomplete and must not
     /// be sent. Without this limit, a command such as `MGET k k k ...` could use unbounded memory before its reply is
     /// checked, because a few bytes of request can ask for kilobytes each.
-    pub fn up_to(self, max_bytes: usize) -> Writer<'a> {
+    pub fn with_limit(self, max_bytes: usize) -> Writer<'a> {
         Writer { max_bytes, ..self }
     }
 
@@ -336,7 +336,7 @@ impl<'a> Writer<'a> {
     /// Writes a floating point number: a RESP3 double, or in RESP2 a bulk string of the same text.
     pub fn double(&mut self, value: f64) {
         // Most values are integers, which need no float formatting.
-        if let Some(whole) = whole(value).filter(|whole| *whole != 0 || value.is_sign_positive()) {
+        if let Some(whole) = as_integer(value).filter(|whole| *whole != 0 || value.is_sign_positive()) {
             return if self.resp3() { self.header(b',', whole) } else { self.bulk_int(whole) };
         }
         let text = DoubleText::of(value);
@@ -399,7 +399,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Attaches elements that are generated while they are sent. The array header must already be written.
-    pub fn draws(&mut self, draws: Draws) {
+    pub fn draws(&mut self, draws: RandomDraws) {
         self.out.attach(Attachment::Generated(Box::new(draws)));
     }
 

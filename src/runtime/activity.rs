@@ -28,7 +28,7 @@ impl Activity {
 
     /// Records input on a connection. `seen` is the window of the connection's previous input.
     #[inline]
-    pub fn note(&mut self, seen: &mut u32) {
+    pub fn record_input(&mut self, seen: &mut u32) {
         if *seen != self.window {
             *seen = self.window;
             self.active += 1;
@@ -54,23 +54,23 @@ mod tests {
         let mut activity = Activity::new();
         let mut seen = vec![0; connections];
         for _ in 0..times {
-            seen.iter_mut().for_each(|seen| activity.note(seen));
+            seen.iter_mut().for_each(|seen| activity.record_input(seen));
         }
         activity.gather(activity.began + WINDOW)
     }
 
     #[test]
-    fn many_connections_are_gathered_and_one_busy_one_is_not() {
+    fn events_are_coalesced_for_many_connections_but_not_for_one() {
         assert_eq!(after_a_window(1, 1000), 0);
         assert_eq!(after_a_window(GATHER_FROM as usize - 1, 10), 0);
         assert_eq!(after_a_window(GATHER_FROM as usize, 1), GATHER_EVENTS);
     }
 
     #[test]
-    fn it_ends_with_the_activity() {
+    fn coalescing_ends_with_the_activity() {
         let mut activity = Activity::new();
         let mut seen = vec![0; 100];
-        seen.iter_mut().for_each(|seen| activity.note(seen));
+        seen.iter_mut().for_each(|seen| activity.record_input(seen));
         let next = activity.began + WINDOW;
         assert_eq!(activity.gather(next), GATHER_EVENTS);
         assert_eq!(activity.gather(next + WINDOW), 0);

@@ -13,7 +13,7 @@ pub fn hang_up(fd: RawFd) {
 }
 
 /// Shuts down the receiving side, so that reads return EOF after the data already received.
-pub fn end_receiving(fd: RawFd) {
+pub fn shutdown_read(fd: RawFd) {
     // SAFETY: the call only looks up the descriptor. It fails harmlessly if the connection is gone.
     unsafe { libc::shutdown(fd, libc::SHUT_RD) };
 }
@@ -39,7 +39,7 @@ pub fn stop_accepting(fd: &OwnedFd) {
 
 /// Returns whether an accept error is transient, such as a client that aborted, so that accepting can continue without
 /// a pause.
-pub fn is_of_client(error: &io::Error) -> bool {
+pub fn is_transient_accept_error(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR | libc::EAGAIN))
 }

@@ -16,7 +16,7 @@ pub fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
 
 /// Returns the number of descriptors not available to clients, given `shards` shards and the control executor.
 pub fn reserved(shards: usize) -> u64 {
-    RESERVED_FILES + (shards as u64 + 1) * super::FILES_AN_EXECUTOR
+    RESERVED_FILES + (shards as u64 + 1) * super::FILES_PER_EXECUTOR
 }
 
 /// Raises the open-file limit towards `wanted` as far as allowed, and returns the resulting limit.

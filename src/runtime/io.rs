@@ -26,7 +26,7 @@ use crate::resp::Out;
 use driver::Driver;
 pub(super) use driver::{Buffers, Completed};
 use epoll::Epoll;
-use socket_table::{Listener, Open};
+use socket_table::{Listener, SocketTable};
 use uring::Uring;
 
 /// The kernel interface that executors use for I/O.
@@ -155,22 +155,22 @@ macro_rules! ask {
 use ask;
 
 /// Work queued by [`Io`] itself for the next tick, in addition to the driver's events.
-enum Told {
+enum Pending {
     Event(Event<'static>),
     /// The service has resumed receiving on a socket whose transport has buffered plaintext.
-    Held(SocketId),
+    BufferedInput(SocketId),
 }
 
 /// The longest time that [`Io::shut_down`] waits.
-const WIND_UP: Duration = Duration::from_millis(100);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub struct Io<M> {
     kernel: AnyDriver,
-    open: Open,
+    open: SocketTable,
     /// Items to deliver at the start of the next tick, before the driver's events.
-    told: VecDeque<Told>,
+    pending: VecDeque<Pending>,
     /// The number of `pending` items that belong to the current tick.
-    told_now: usize,
+    pending_this_tick: usize,
     /// Whether any socket has ever had a transport.
     has_layers: bool,
     /// A reusable buffer for plaintext decoded by transports.
@@ -183,7 +183,7 @@ pub struct Io<M> {
     /// Whether the next tick has work that no event will announce.
     again: bool,
     /// Whether the next sleep must be short.
-    looks_again: bool,
+    polls_soon: bool,
     pub counters: IoCounters,
 }
 
@@ -196,26 +196,26 @@ impl<M> Io<M> {
                 // Other shards may stay inactive, so they start with a small ring.
                 let size = if matches!(mailboxes.id(), 0 | REPLICATION) { Size::Full } else { Size::Small };
                 let (uring, buffers) = Uring::new(size, event_fd)?;
-                mailboxes.announce(uring.fd());
+                mailboxes.publish_ring(uring.fd());
                 (AnyDriver::Uring(uring), Buffers::Provided(buffers))
             }
             DriverKind::Epoll => {
                 let buffer = vec![0; SHARED_BUFFER_BYTES].into_boxed_slice();
-                (AnyDriver::Epoll(Epoll::new(event_fd)?), Buffers::One(buffer))
+                (AnyDriver::Epoll(Epoll::new(event_fd)?), Buffers::Single(buffer))
             }
         };
         let io = Io {
             kernel,
-            open: Open::default(),
-            told: VecDeque::new(),
-            told_now: 0,
+            open: SocketTable::default(),
+            pending: VecDeque::new(),
+            pending_this_tick: 0,
             has_layers: false,
             plain: Vec::new(),
             handshakes: VecDeque::new(),
             handshake_time: Duration::ZERO,
             mailboxes,
             again: false,
-            looks_again: false,
+            polls_soon: false,
             counters: IoCounters::default(),
         };
         Ok((io, buffers))
@@ -253,7 +253,7 @@ impl<M> Io<M> {
     }
 
     /// Closes the listeners for which `stays` returns false. Their ports are released immediately.
-    pub fn keep_listeners(&mut self, stays: impl Fn(u32, BorrowedFd<'_>) -> bool) {
+    pub fn retain_listeners(&mut self, stays: impl Fn(u32, BorrowedFd<'_>) -> bool) {
         let ends = |listener: &Listener| listener.fd.as_ref().is_some_and(|fd| !stays(listener.token, fd.as_fd()));
         let places: Vec<usize> =
             self.open.listeners.iter().filter(|(_, listener)| ends(listener)).map(|(place, _)| place).collect();
@@ -312,7 +312,7 @@ impl<M> Io<M> {
         if let AnyDriver::Uring(uring) = &mut self.kernel
             && uring.enlarge_ring()
         {
-            self.mailboxes.announce(uring.fd());
+            self.mailboxes.publish_ring(uring.fd());
         }
     }
 
@@ -333,7 +333,7 @@ impl<M> Io<M> {
 
     /// Queues a failed [`Event::Connected`] for a new socket.
     pub fn fail_connect(&mut self, id: SocketId, error: io::Error) {
-        self.told.push_back(Told::Event(Event::Connected { socket: id, error: Some(error) }));
+        self.pending.push_back(Pending::Event(Event::Connected { socket: id, error: Some(error) }));
     }
 
     /// Returns whether the connection is open and has no receive or send in flight.
@@ -366,11 +366,11 @@ impl<M> Io<M> {
 
     /// Starts receiving continuously, unless a receive is already in flight.
     pub fn start_receiving(&mut self, id: SocketId) {
-        let ending = self.open.ending;
+        let ending = self.open.is_shutting_down;
         let Some(socket) = self.open.socket(id) else { return };
         if !ending && !socket.closing && !socket.is_receiving() {
-            if socket.layer.as_ref().is_some_and(|layer| !layer.held.is_empty()) {
-                self.told.push_back(Told::Held(id));
+            if socket.layer.as_ref().is_some_and(|layer| !layer.buffered.is_empty()) {
+                self.pending.push_back(Pending::BufferedInput(id));
             }
             ask!(&mut self.kernel, driver => driver.receive(id, socket));
         }
@@ -385,15 +385,15 @@ impl<M> Io<M> {
     }
 
     /// Returns whether all events have been delivered to the service.
-    pub fn has_told_all(&mut self) -> bool {
-        self.told.is_empty() && ask!(&mut self.kernel, driver => !driver.has_events())
+    pub fn has_delivered_all_events(&mut self) -> bool {
+        self.pending.is_empty() && ask!(&mut self.kernel, driver => !driver.has_events())
     }
 
     /// Returns the number of bytes that have arrived but have not been delivered yet.
     pub fn unread_bytes(&mut self, id: SocketId) -> usize {
         let Some(socket) = self.open.socket(id) else { return 0 };
         unread_bytes(socket.fd)
-            + socket.layer.as_ref().map_or(0, |layer| layer.held.len() + layer.handshake_input.len())
+            + socket.layer.as_ref().map_or(0, |layer| layer.buffered.len() + layer.handshake_input.len())
     }
 
     /// Returns whether a receive is in flight.
@@ -446,9 +446,9 @@ impl<M> Io<M> {
     }
 
     /// Frees the memory cached for the socket's next send.
-    pub fn shed(&mut self, id: SocketId) {
+    pub fn free_send_buffer(&mut self, id: SocketId) {
         if let Some(socket) = self.open.socket(id) {
-            socket.shed();
+            socket.free_send_buffer();
         }
     }
 
@@ -461,7 +461,7 @@ impl<M> Io<M> {
             return;
         }
         socket.closing = true;
-        socket.say_goodbye();
+        socket.close_transport();
         ask!(&mut self.kernel, driver => driver.close(&mut self.open, id));
     }
 
@@ -516,13 +516,13 @@ impl<M> Io<M> {
     }
 
     /// Frees the mailboxes that were idle since the last call.
-    pub fn shed_mailboxes(&mut self) {
-        self.mailboxes.shed();
+    pub fn free_idle_mailboxes(&mut self) {
+        self.mailboxes.free_idle_queues();
     }
 
     /// Returns whether messages are waiting for space in the mailbox of a running executor.
-    pub(super) fn messages_held(&self) -> bool {
-        self.mailboxes.holding()
+    pub(super) fn has_unsent_messages(&self) -> bool {
+        self.mailboxes.has_unsent()
     }
 
     /// Flushes the posted messages, ahead of anything sent later.
@@ -539,7 +539,7 @@ impl<M> Io<M> {
     /// Submits the output that must not wait for a sleep. Returns whether work is already pending, in which case the
     /// executor must not sleep.
     pub(super) fn hand_over(&mut self) -> bool {
-        let has_pending = !self.told.is_empty() || !self.handshakes.is_empty();
+        let has_pending = !self.pending.is_empty() || !self.handshakes.is_empty();
         ask!(&mut self.kernel, driver => {
             driver.hand_over(&mut self.open);
             driver.has_events() || has_pending
@@ -551,22 +551,22 @@ impl<M> Io<M> {
             driver.enter(&mut self.open, wait)?;
             self.counters.enters = driver.enters();
         });
-        self.told_now = self.told.len();
+        self.pending_this_tick = self.pending.len();
         self.handshake_time = Duration::ZERO;
         Ok(())
     }
 
     /// Returns the next completion of this tick.
     pub(super) fn next(&mut self, buffers: &mut Buffers) -> Option<Completed> {
-        if self.told_now > 0
-            && let Some(told) = self.told.pop_front()
+        if self.pending_this_tick > 0
+            && let Some(told) = self.pending.pop_front()
         {
-            self.told_now -= 1;
+            self.pending_this_tick -= 1;
             return Some(match told {
                 // The socket may have been closed since the event was queued.
-                Told::Event(event) if event.socket().is_none_or(|id| !self.open.has(id)) => Completed::Nothing,
-                Told::Event(event) => event.into(),
-                Told::Held(id) => self.tell_held(id),
+                Pending::Event(event) if event.socket().is_none_or(|id| !self.open.is_open(id)) => Completed::Nothing,
+                Pending::Event(event) => event.into(),
+                Pending::BufferedInput(id) => self.deliver_buffered(id),
             });
         }
         let Some(completed) = ask!(&mut self.kernel, driver => driver.next(&mut self.open, buffers)) else {
@@ -582,10 +582,10 @@ impl<M> Io<M> {
 
     /// Shuts down the executor's I/O. Finishes the last sends and closes the listeners, so that a successor can bind
     /// their ports immediately. The wait is bounded, because a peer may not read.
-    pub(super) fn wind_up(&mut self, buffers: &mut Buffers) -> io::Result<()> {
-        self.open.ending = true;
+    pub(super) fn shut_down(&mut self, buffers: &mut Buffers) -> io::Result<()> {
+        self.open.is_shutting_down = true;
         self.mailboxes.leave();
-        let deadline = Instant::now() + WIND_UP;
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         loop {
             self.hand_over();
             // The resulting completions have already arrived, so they would not end a sleep.
@@ -604,12 +604,12 @@ impl<M> Io<M> {
     }
 
     /// Keeps the next sleep short, for polling another executor that sends no notification when it is ready.
-    pub fn look_again(&mut self) {
-        self.looks_again = true;
+    pub fn poll_soon(&mut self) {
+        self.polls_soon = true;
     }
 
-    pub(super) fn take_look_again(&mut self) -> bool {
-        std::mem::take(&mut self.looks_again) || self.messages_held()
+    pub(super) fn take_poll_soon(&mut self) -> bool {
+        std::mem::take(&mut self.polls_soon) || self.has_unsent_messages()
     }
 
     /// Prevents the executor from sleeping before the next tick.

@@ -34,7 +34,7 @@ fn a_peer_learns_at_once_that_its_connection_has_ended() {
 }
 
 #[test]
-fn the_end_of_a_quiet_send_is_urgent_only_if_somebody_waits() {
+fn a_quiet_send_completion_is_urgent_only_if_awaited() {
     for kind in drivers() {
         let (mut io, mut buffers, socket, _peer) = receiving(kind);
         for is_awaited in [false, true] {
@@ -50,21 +50,21 @@ fn the_end_of_a_quiet_send_is_urgent_only_if_somebody_waits() {
 }
 
 #[test]
-fn nobody_waits_for_room_at_an_executor_that_has_ended() {
+fn senders_do_not_wait_for_the_mailbox_of_a_stopped_executor() {
     let mesh = mailbox::mesh::<usize>(1).expect("mailboxes");
     let mut made = mesh.into_iter().map(|mailboxes| Io::new(DriverKind::Epoll, mailboxes).expect("a driver"));
     let (mut ending, mut buffers) = made.next().expect("the first");
     let (mut other, _) = made.next().expect("the second");
     (0..=MAILBOX_MESSAGES).for_each(|message| other.post(ending.id(), message));
     other.flush_messages();
-    assert!(other.messages_held());
-    ending.wind_up(&mut buffers).expect("the kernel");
+    assert!(other.has_unsent_messages());
+    ending.shut_down(&mut buffers).expect("the kernel");
     other.flush_messages();
-    assert!(!other.messages_held());
+    assert!(!other.has_unsent_messages());
 }
 
 #[test]
-fn what_was_sent_last_leaves_whole() {
+fn the_last_send_completes_during_shutdown() {
     const BYTES: usize = 3 * SEND_BYTES;
     for kind in drivers() {
         let mailboxes = mailbox::mesh(0).expect("a mailbox").remove(0);
@@ -78,7 +78,7 @@ fn what_was_sent_last_leaves_whole() {
         });
         let socket = io.attach(own.into());
         io.send(socket, Out::from(vec![b'x'; BYTES]));
-        io.wind_up(&mut buffers).expect("the kernel");
+        io.shut_down(&mut buffers).expect("the kernel");
         assert_eq!(reader.join().expect("it ends").expect("all of it"), BYTES, "{kind:?}");
     }
 }
@@ -87,7 +87,7 @@ fn what_was_sent_last_leaves_whole() {
 fn peers_learn_of_the_end_before_the_process_has_ended() {
     for kind in drivers() {
         let (mut io, mut buffers, _, mut peer) = receiving(kind);
-        io.wind_up(&mut buffers).expect("the kernel");
+        io.shut_down(&mut buffers).expect("the kernel");
         assert_eq!(peer.read(&mut [0]).expect("the end"), 0, "{kind:?}");
     }
 }

@@ -135,7 +135,7 @@ impl<M> Link<M> {
         self.from.as_ref().map_or(0, |consumer| self.earlier.len() + consumer.slots())
     }
 
-    fn shed(&mut self) {
+    fn free_idle_queues(&mut self) {
         let capacity = self.capacity();
         let is_drained = self.outbox.is_empty() && self.to.as_ref().is_some_and(|to| to.slots() == capacity);
         if !std::mem::take(&mut self.is_used) && is_drained {
@@ -238,7 +238,7 @@ impl<M> Mailboxes<M> {
 
     /// Publishes the ring in which this executor will sleep. A wake-up in flight to an earlier ring belongs to a
     /// finished sleep, so it may safely fail or get lost.
-    pub fn announce(&self, ring_fd: RawFd) {
+    pub fn publish_ring(&self, ring_fd: RawFd) {
         self.own().ring_fd.store(ring_fd, Ordering::Release);
         // A sender that sees the next park flag also sees this ring.
         fence(Ordering::Release);
@@ -269,7 +269,7 @@ impl<M> Mailboxes<M> {
     }
 
     /// Returns whether any message is waiting in an outbox.
-    pub fn holding(&self) -> bool {
+    pub fn has_unsent(&self) -> bool {
         self.links.iter().any(|link| !link.outbox.is_empty())
     }
 
@@ -295,8 +295,8 @@ impl<M> Mailboxes<M> {
     }
 
     /// Frees the queues that were idle since the last call, so that neither a burst nor a broadcast holds memory.
-    pub fn shed(&mut self) {
-        self.links.iter_mut().for_each(Link::shed);
+    pub fn free_idle_queues(&mut self) {
+        self.links.iter_mut().for_each(Link::free_idle_queues);
     }
 
     /// Returns whether messages may be waiting in queues that [`Mailboxes::adopt_queues`] has not adopted yet.

@@ -58,7 +58,7 @@ impl<S: Service> Core<S> {
 }
 
 /// The sleep limit while an executor polls for another to drain a full or backlogged mailbox.
-const LOOK_AGAIN: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Runs ticks until the service stops.
 pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Result<()> {
@@ -75,8 +75,8 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
             service.end_tick(&mut io);
             io.flush_messages();
             // Stop only after all messages are delivered, because they may ask the other executors to stop.
-            if service.stopping() && !io.messages_held() {
-                return io.wind_up(&mut buffers);
+            if service.stopping() && !io.has_unsent_messages() {
+                return io.shut_down(&mut buffers);
             }
         }
         core.tasks.wake_due(Instant::now());
@@ -102,7 +102,7 @@ fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     let now = Instant::now();
     let deadline = core.tasks.next_deadline().into_iter().chain(core.service.borrow().deadline()).min();
     let until_deadline = deadline.map(|deadline| deadline.saturating_duration_since(now));
-    let until_poll = io.take_look_again().then_some(LOOK_AGAIN);
+    let until_poll = io.take_poll_soon().then_some(POLL_INTERVAL);
     let wait = match until_deadline.into_iter().chain(until_poll).min() {
         Some(limit) => Wait::EventOr(limit.max(Duration::from_micros(1))),
         None => Wait::Event,
@@ -127,14 +127,14 @@ pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut deliv
                     deliver(io, Event::Stopped { socket });
                 }
             }
-            Completed::Opened { socket, plain, stopped } => {
+            Completed::Decoded { socket, plain, stopped } => {
                 if !plain.is_empty() {
                     deliver(io, Event::Received { socket, data: &plain });
                 }
                 if stopped {
                     deliver(io, Event::Stopped { socket });
                 }
-                io.give_back(plain);
+                io.recycle_plaintext(plain);
             }
             Completed::Event { event, buffer } => {
                 back = buffer;

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_takes_it_or_ignores_it() {
+    fn the_kernel_applies_or_ignores_the_slice() {
         let before = slice_ns();
         set(Work::Serving).expect("a normal thread");
         // Kernels before 6.12 have no per-thread slices and report 0.

@@ -41,9 +41,9 @@ pub struct Sending {
     /// The number of bytes sent from `out.buf`.
     sent: usize,
     /// The number of attachments sent completely.
-    passed: usize,
+    attachments_sent: usize,
     /// The number of bytes sent from the current piece of the next attachment.
-    begun: usize,
+    attachment_offset: usize,
     /// The share of [`Out::len`] that belongs to the unsent buffer bytes and attachments.
     held: usize,
     /// The transport's encoding of the next `sealed_from` plaintext bytes. `sealed_sent` bytes of it have been sent.
@@ -89,7 +89,7 @@ pub struct Socket {
     spare: Option<Box<Sending>>,
     pub closing: bool,
     /// The activity window in which the socket last received data.
-    pub seen: u32,
+    pub activity_window: u32,
     pub ready: Readiness,
     /// The transport between the service and the wire, if any.
     pub layer: Option<Box<Layer>>,
@@ -106,7 +106,7 @@ impl Socket {
             quiet: false,
             spare: None,
             closing: false,
-            seen: 0,
+            activity_window: 0,
             ready: Readiness::default(),
             layer: None,
         }
@@ -131,7 +131,7 @@ impl Socket {
     }
 
     /// Returns the memory that the pending [`Socket::receive_into`] may write to.
-    pub fn room(&mut self) -> &mut [MaybeUninit<u8>] {
+    pub fn receive_space(&mut self) -> &mut [MaybeUninit<u8>] {
         match &mut self.receiving {
             Receiving::Into { buffer, max } => {
                 let spare = buffer.spare_capacity_mut();
@@ -175,7 +175,7 @@ impl Socket {
     /// Returns whether sending `bytes` more bytes completes a quiet send.
     pub fn ends_quietly(&self, bytes: usize) -> bool {
         let is_rest = |sending: &Sending| {
-            let bytes = if self.layer.is_some() { sending.unsealed(bytes) } else { bytes };
+            let bytes = if self.layer.is_some() { sending.plaintext_sent(bytes) } else { bytes };
             sending.out.attached.is_empty() && sending.sent + bytes == sending.out.buf.len()
         };
         self.quiet && self.sending.as_deref().is_some_and(is_rest)
@@ -197,7 +197,7 @@ impl Socket {
     pub fn sent(&mut self, mut bytes: usize) -> (usize, Option<Out>) {
         let Some(sending) = &mut self.sending else { return (bytes, Some(Out::default())) };
         if self.layer.is_some() {
-            let plain = sending.unsealed(bytes);
+            let plain = sending.plaintext_sent(bytes);
             sending.sealed_sent += bytes;
             bytes = plain;
         }
@@ -231,7 +231,7 @@ impl Socket {
     }
 
     /// Sends the transport's close notification, unless a send is in flight.
-    pub fn say_goodbye(&mut self) {
+    pub fn close_transport(&mut self) {
         let Some(layer) = &mut self.layer else { return };
         if !layer.is_open {
             // Drop a send that waits for a handshake that will never finish.
@@ -243,7 +243,7 @@ impl Socket {
     }
 
     /// Frees memory that an idle connection does not need.
-    pub fn shed(&mut self) {
+    pub fn free_send_buffer(&mut self) {
         self.spare = None;
     }
 }
@@ -255,8 +255,8 @@ impl Sending {
         Sending {
             out: Out::default(),
             sent: 0,
-            passed: 0,
-            begun: 0,
+            attachments_sent: 0,
+            attachment_offset: 0,
             held: 0,
             sealed: Vec::new(),
             sealed_from: 0,
@@ -267,7 +267,7 @@ impl Sending {
     }
 
     fn begin(&mut self, out: Out) {
-        (self.sent, self.passed, self.begun) = (0, 0, 0);
+        (self.sent, self.attachments_sent, self.attachment_offset) = (0, 0, 0);
         self.sealed.clear();
         self.sealed_sent = 0;
         self.held = out.len();
@@ -276,7 +276,7 @@ impl Sending {
 
     /// Advances past `bytes` sent plaintext bytes. This can be 0 while an encoded chunk is partly sent.
     fn advance(&mut self, mut bytes: usize) {
-        while let Some((offset, part)) = self.out.attached.get_mut(self.passed) {
+        while let Some((offset, part)) = self.out.attached.get_mut(self.attachments_sent) {
             let before = bytes.min(*offset - self.sent);
             self.sent += before;
             self.held -= before;
@@ -284,32 +284,32 @@ impl Sending {
                 return;
             }
             bytes -= before;
-            let of_part = bytes.min(part.len() - self.begun);
-            self.begun += of_part;
-            if self.begun < part.len() {
+            let of_part = bytes.min(part.len() - self.attachment_offset);
+            self.attachment_offset += of_part;
+            if self.attachment_offset < part.len() {
                 return;
             }
             if part.has_more() {
                 part.next_piece();
-                self.begun = 0;
+                self.attachment_offset = 0;
                 return;
             }
             bytes -= of_part;
             self.held -= part.held_bytes();
-            self.begun = 0;
-            self.passed += 1;
+            self.attachment_offset = 0;
+            self.attachments_sent += 1;
         }
         self.sent += bytes;
         self.held -= bytes;
     }
 
     fn is_done(&self) -> bool {
-        self.sent == self.out.buf.len() && self.passed == self.out.attached.len()
+        self.sent == self.out.buf.len() && self.attachments_sent == self.out.attached.len()
     }
 
     fn held_bytes(&self) -> usize {
-        match self.out.attached.get(self.passed) {
-            Some((_, Attachment::Shared(_))) => self.held - self.begun,
+        match self.out.attached.get(self.attachments_sent) {
+            Some((_, Attachment::Shared(_))) => self.held - self.attachment_offset,
             Some((_, Attachment::Generated(_))) | None => self.held,
         }
     }
@@ -343,7 +343,7 @@ impl Sending {
     }
 
     /// Returns the plaintext bytes completed by sending `bytes` more wire bytes: the whole encoded chunk, or 0.
-    fn unsealed(&self, bytes: usize) -> usize {
+    fn plaintext_sent(&self, bytes: usize) -> usize {
         if self.sealed_sent + bytes == self.sealed.len() { self.sealed_from } else { 0 }
     }
 
@@ -360,8 +360,8 @@ impl Sending {
             }
             pieces.len() < SEND_PIECES && room > 0
         };
-        let (mut from, mut begun) = (self.sent, self.begun);
-        for (offset, part) in &mut self.out.attached[self.passed..] {
+        let (mut from, mut begun) = (self.sent, self.attachment_offset);
+        for (offset, part) in &mut self.out.attached[self.attachments_sent..] {
             if !add(&self.out.buf[from..*offset]) {
                 return;
             }
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generated_part_is_made_as_it_leaves() {
+    fn a_generated_part_is_produced_as_it_is_sent() {
         let mut sending = Sending::new();
         let out = Out::with(b"headtail", [(4, draws(u64::MAX))]);
         let held = out.len();

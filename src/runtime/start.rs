@@ -89,9 +89,9 @@ const MIN_MEMORY_LOCK_BYTES: u64 = 512 * 1024;
 pub struct Choice {
     kind: DriverKind,
     /// Whether no driver was configured, so that epoll may replace a failing io_uring.
-    free: bool,
+    may_fall_back: bool,
     /// The reason for falling back from io_uring to epoll.
-    why: Option<StartError>,
+    fallback_reason: Option<StartError>,
 }
 
 impl Choice {
@@ -100,13 +100,13 @@ impl Choice {
         let kind = wanted.unwrap_or(DriverKind::IoUring);
         let allowed = if kind == DriverKind::IoUring { check_io_uring() } else { Ok(()) };
         match allowed {
-            Err(why) if wanted.is_none() => Ok(Choice::instead(why)),
-            allowed => allowed.map(|()| Choice { kind, free: wanted.is_none(), why: None }),
+            Err(why) if wanted.is_none() => Ok(Choice::fall_back_to_epoll(why)),
+            allowed => allowed.map(|()| Choice { kind, may_fall_back: wanted.is_none(), fallback_reason: None }),
         }
     }
 
-    fn instead(why: StartError) -> Choice {
-        Choice { kind: DriverKind::Epoll, free: true, why: Some(why) }
+    fn fall_back_to_epoll(why: StartError) -> Choice {
+        Choice { kind: DriverKind::Epoll, may_fall_back: true, fallback_reason: Some(why) }
     }
 }
 
@@ -186,7 +186,7 @@ impl Executors {
 
 /// The most descriptors that an executor keeps open: its ring (two during replacement), glommio's three, and the
 /// eventfds for wake-ups.
-pub const FILES_AN_EXECUTOR: u64 = 8;
+pub const FILES_PER_EXECUTOR: u64 = 8;
 
 /// Estimates the `used_memory` of the executors for `shards` empty shards, once each has sent a message to all others.
 pub fn executor_bytes(shards: usize) -> usize {
@@ -199,7 +199,7 @@ pub fn executor_bytes(shards: usize) -> usize {
 pub struct Seat<'a, M> {
     io: Io<M>,
     buffers: Buffers,
-    all_made: &'a Barrier,
+    services_ready: &'a Barrier,
 }
 
 impl<M> Seat<'_, M> {
@@ -228,7 +228,7 @@ impl<M> Seat<'_, M> {
     ) -> io::Result<()> {
         let service = RefCell::new(make(&mut self.io));
         let core = Rc::new(Core { service, io: RefCell::new(self.io), tasks: Tasks::default() });
-        self.all_made.wait();
+        self.services_ready.wait();
         if started(&core) {
             return reactor::run(core, self.buffers);
         }
@@ -249,13 +249,13 @@ pub fn start<M: Send + 'static>(
     clock::TickRate::measure();
     let (executors, _) = match start_with(choice.kind, Members::default(), cpus, run.clone()) {
         // The host allowed one ring, but not one per executor.
-        Err(why) if choice.free && choice.kind == DriverKind::IoUring => {
-            choice = Choice::instead(why);
+        Err(why) if choice.may_fall_back && choice.kind == DriverKind::IoUring => {
+            choice = Choice::fall_back_to_epoll(why);
             start_with(choice.kind, Members::default(), cpus, run)
         }
         executors => executors,
     }?;
-    match choice.why {
+    match choice.fallback_reason {
         Some(why) => warn!("I/O driver: epoll, as io_uring cannot be used: {why}"),
         None => info!("I/O driver: {}", choice.kind.name()),
     }
@@ -339,7 +339,7 @@ fn serve<M: Send + 'static>(
         io.discard(buffers);
         return Ok(());
     }
-    let ended = run(Seat { io, buffers, all_made });
+    let ended = run(Seat { io, buffers, services_ready: all_made });
     if let Err(error) = &ended {
         // A partly running node is worse than none: the other executors would wait forever for replies from this one.
         let thread = thread::current();

@@ -71,7 +71,7 @@ struct Wake {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WakeState {
     /// The event has not happened, and no task has polled it yet.
-    Unasked,
+    NotPolled,
     /// The task with this index awaits the event.
     Awaited(usize),
     Happened,
@@ -79,7 +79,7 @@ enum WakeState {
 
 impl Wake {
     fn new(tasks: &Tasks) -> Rc<Wake> {
-        Rc::new(Wake { tasks: tasks.clone(), state: Cell::new(WakeState::Unasked) })
+        Rc::new(Wake { tasks: tasks.clone(), state: Cell::new(WakeState::NotPolled) })
     }
 
     /// Fires the event, and makes the task that awaits it runnable.
@@ -242,7 +242,7 @@ mod tests {
 
     /// A value that is not awaited yet must not make a task runnable, or the executor would spin.
     #[test]
-    fn an_early_answer_waits_to_be_asked_for() {
+    fn an_early_value_wakes_no_task_until_awaited() {
         let tasks = Tasks::default();
         let (first, first_answer) = tasks.oneshot::<u8>();
         let (second, second_answer) = tasks.oneshot::<u8>();
@@ -288,7 +288,7 @@ mod tests {
 
     /// The spawning task may continue for as long as it needs.
     #[test]
-    fn what_a_task_starts_runs_after_the_next_tick() {
+    fn a_task_spawned_by_a_task_runs_after_the_next_tick() {
         let tasks = Tasks::default();
         let (seen, note) = log();
         let inner = tasks.clone();
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_sender_is_an_answer() {
+    fn a_dropped_sender_resolves_the_receiver() {
         let tasks = Tasks::default();
         let (sender, answer) = tasks.oneshot::<u8>();
         let (seen, note) = log();

@@ -10,8 +10,8 @@ use super::reactor::{self, Core, Service};
 use super::ring::{Ring, Size, Wait};
 use super::task::Tasks;
 use super::{ExecutorId, mailbox};
-use crate::resp::{Attachment, Draws, Pool, Proto};
-use crate::types::dice::Dice;
+use crate::resp::{Attachment, RandomDraws, Pool, Proto};
+use crate::types::rng::Rng;
 
 /// Returns connected I/O for the control executor and `shards` shards. None of them ever sleeps.
 pub fn mesh<M>(shards: usize) -> io::Result<Vec<Io<M>>> {
@@ -50,20 +50,20 @@ pub fn run_tasks<S: Service>(core: &Core<S>) -> bool {
 }
 
 /// The I/O and receive buffers of an executor without a service.
-pub struct Lone {
+pub struct TestExecutor {
     pub io: Io<()>,
     buffers: Buffers,
 }
 
-impl Lone {
-    pub fn new(kind: DriverKind) -> io::Result<Lone> {
+impl TestExecutor {
+    pub fn new(kind: DriverKind) -> io::Result<TestExecutor> {
         let (io, buffers) = Io::new(kind, mailbox::mesh(0)?.remove(0))?;
-        Ok(Lone { io, buffers })
+        Ok(TestExecutor { io, buffers })
     }
 
     /// Returns one instance for each driver that this machine supports.
-    pub fn with_each_driver() -> impl Iterator<Item = Lone> {
-        drivers().map(|kind| Lone::new(kind).expect("a driver"))
+    pub fn with_each_driver() -> impl Iterator<Item = TestExecutor> {
+        drivers().map(|kind| TestExecutor::new(kind).expect("a driver"))
     }
 
     /// Sleeps until there are events, and delivers them.
@@ -85,5 +85,5 @@ pub fn drivers() -> impl Iterator<Item = DriverKind> {
 pub fn draws(count: u64) -> Attachment {
     let mut pool = Pool::new(Proto::Resp2);
     [1, 22, 333].into_iter().for_each(|number| pool.add(|out| out.int(number)));
-    Attachment::Generated(Box::new(Draws::new(pool, count, Dice::new(1))))
+    Attachment::Generated(Box::new(RandomDraws::new(pool, count, Rng::new(1))))
 }

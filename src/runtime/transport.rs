@@ -64,11 +64,11 @@ pub struct Layer {
     /// Received handshake bytes that are waiting for their turn.
     pub handshake_input: Vec<u8>,
     /// Plaintext that the service has not taken yet.
-    pub held: Vec<u8>,
+    pub buffered: Vec<u8>,
     /// The service's buffer for the next plaintext, and the maximum number of bytes to add.
     pub into: Option<(Vec<u8>, usize)>,
     /// Control messages that the kernel has not accepted yet.
-    answer: Vec<u8>,
+    control_output: Vec<u8>,
 }
 
 impl Layer {
@@ -80,9 +80,9 @@ impl Layer {
             has_ended: false,
             connecting: false,
             handshake_input: Vec::new(),
-            held: Vec::new(),
+            buffered: Vec::new(),
             into: None,
-            answer: Vec::new(),
+            control_output: Vec::new(),
         }
     }
 
@@ -91,13 +91,13 @@ impl Layer {
         if self.has_failed || self.has_ended {
             return Ok(());
         }
-        let mut progress = self.transport.receive(wire, plain, &mut self.answer);
+        let mut progress = self.transport.receive(wire, plain, &mut self.control_output);
         if !is_sending {
-            self.speak(fd);
+            self.flush_control_output(fd);
         }
         // Unsent handshake bytes would deadlock, with each side waiting for the other.
         let room = if self.is_open { ANSWER_BYTES } else { 0 };
-        if progress.is_ok() && self.answer.len() > room {
+        if progress.is_ok() && self.control_output.len() > room {
             progress = Err(io::Error::other("the peer does not read the control messages that it requested"));
         }
         match progress {
@@ -107,7 +107,7 @@ impl Layer {
                 self.is_open = true;
                 self.has_ended = true;
                 // The kernel then reports EOF after all data received so far.
-                descriptor::end_receiving(fd);
+                descriptor::shutdown_read(fd);
             }
             Err(_) => {
                 self.has_failed = true;
@@ -119,8 +119,8 @@ impl Layer {
     }
 
     /// Returns whether control messages are waiting for a send to complete or for buffer space.
-    pub fn has_answer(&self) -> bool {
-        !self.answer.is_empty()
+    pub fn has_control_output(&self) -> bool {
+        !self.control_output.is_empty()
     }
 
     pub fn peer_certificate(&self) -> Option<&[u8]> {
@@ -128,24 +128,24 @@ impl Layer {
     }
 
     /// Sends as many pending control bytes as fit. No send may be in flight.
-    pub fn speak(&mut self, fd: RawFd) {
-        if !self.answer.is_empty() {
-            let sent = descriptor::send_now(fd, &self.answer);
-            self.answer.drain(..sent);
+    pub fn flush_control_output(&mut self, fd: RawFd) {
+        if !self.control_output.is_empty() {
+            let sent = descriptor::send_now(fd, &self.control_output);
+            self.control_output.drain(..sent);
         }
     }
 
     /// Appends the pending control messages and then the encoding of `plain` to `wire`.
     pub fn seal(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
-        wire.append(&mut self.answer);
+        wire.append(&mut self.control_output);
         self.transport.send(plain, wire);
     }
 
     /// Sends the close notification. No send may be in flight.
     pub fn end(&mut self, fd: RawFd) {
         if self.is_open && !self.has_failed {
-            self.transport.end(&mut self.answer);
-            self.speak(fd);
+            self.transport.end(&mut self.control_output);
+            self.flush_control_output(fd);
         }
     }
 

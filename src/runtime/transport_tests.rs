@@ -11,7 +11,7 @@ use bytes::Bytes;
 use socket2::{Domain, Socket, Type};
 
 use super::limits::SEALED_BYTES;
-use super::testing::{Lone, draws, drivers};
+use super::testing::{TestExecutor, draws, drivers};
 use super::{Event, Progress, SocketId, Transport};
 use crate::resp::Out;
 
@@ -97,12 +97,12 @@ impl Transport for Scrambled {
 struct Peer<S> {
     stream: S,
     transport: Scrambled,
-    heard: Vec<u8>,
+    plaintext: Vec<u8>,
 }
 
 impl<S: Read + Write> Peer<S> {
     fn new(stream: S) -> Peer<S> {
-        Peer { stream, transport: Scrambled::default(), heard: Vec::new() }
+        Peer { stream, transport: Scrambled::default(), plaintext: Vec::new() }
     }
 
     /// Returns the peer's greeting, and treats the other side's greeting as received.
@@ -113,31 +113,31 @@ impl<S: Read + Write> Peer<S> {
         wire
     }
 
-    fn say(&mut self, kind: u8, bytes: &[u8]) {
+    fn send_record(&mut self, kind: u8, bytes: &[u8]) {
         let mut wire = Vec::new();
         self.transport.record(kind, bytes, &mut wire);
         self.stream.write_all(&wire).expect("an open connection");
     }
 
     /// Receives once, and returns whether any bytes arrived.
-    fn hear(&mut self) -> io::Result<bool> {
+    fn receive(&mut self) -> io::Result<bool> {
         let mut wire = [0; 10_000];
         let received = self.stream.read(&mut wire)?;
         let mut answer = Vec::new();
-        self.transport.receive(&wire[..received], &mut self.heard, &mut answer)?;
+        self.transport.receive(&wire[..received], &mut self.plaintext, &mut answer)?;
         self.stream.write_all(&answer)?;
         Ok(received > 0)
     }
 }
 
-fn attached(lone: &mut Lone) -> (SocketId, Peer<UnixStream>) {
+fn attached(lone: &mut TestExecutor) -> (SocketId, Peer<UnixStream>) {
     let (own, peer) = UnixStream::pair().expect("a pair");
     let socket = lone.io.attach(own.into());
     lone.io.set_transport(socket, Box::new(Scrambled::default()));
     (socket, Peer::new(peer))
 }
 
-fn connected(lone: &mut Lone) -> (SocketId, Peer<UnixStream>) {
+fn connected(lone: &mut TestExecutor) -> (SocketId, Peer<UnixStream>) {
     let (socket, peer) = attached(lone);
     lone.io.start_receiving(socket);
     (socket, peer)
@@ -168,8 +168,8 @@ fn pattern(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn records_come_through_however_they_are_cut() {
-    for mut lone in Lone::with_each_driver() {
+fn records_are_decoded_in_any_chunking() {
+    for mut lone in TestExecutor::with_each_driver() {
         for step in [1, 5, usize::MAX] {
             let (socket, mut peer) = connected(&mut lone);
             let mut wire = peer.greeting();
@@ -194,11 +194,11 @@ fn records_come_through_however_they_are_cut() {
 }
 
 #[test]
-fn what_is_sent_is_counted_as_it_was_given() {
+fn sent_bytes_are_counted_as_plaintext() {
     let large = Bytes::from(pattern(5 * SEALED_BYTES + 1));
     let out = || Out::with(b"headtail", [(4, large.clone().into()), (4, draws(50_000)), (8, large.clone().into())]);
     let whole = out().to_vec();
-    for mut lone in Lone::with_each_driver() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (socket, mut peer) = connected(&mut lone);
         // The send must wait for the handshake, and control replies to the peer must wait for the send.
         lone.io.send_quietly(socket, out());
@@ -208,14 +208,14 @@ fn what_is_sent_is_counted_as_it_was_given() {
             peer.stream.write_all(&greeting).expect("room");
             let mut questions = 0;
             // The transport's control messages are interleaved with the service's output.
-            while peer.heard.len() < len || peer.transport.answers < questions {
-                assert!(peer.hear().expect("records"));
-                if peer.heard.len() < len {
-                    peer.say(QUESTION, b"");
+            while peer.plaintext.len() < len || peer.transport.answers < questions {
+                assert!(peer.receive().expect("records"));
+                if peer.plaintext.len() < len {
+                    peer.send_record(QUESTION, b"");
                     questions += 1;
                 }
             }
-            peer.heard
+            peer.plaintext
         });
         let (mut counted, mut last_held, mut is_sent, mut has_ended) = (0, usize::MAX, false, false);
         while !has_ended {
@@ -238,18 +238,18 @@ fn what_is_sent_is_counted_as_it_was_given() {
 }
 
 #[test]
-fn a_connection_moves_with_what_its_transport_has() {
+fn a_connection_moves_with_its_buffered_plaintext() {
     let whole = pattern(1_000_000);
     for kind in drivers() {
-        let mut lones = [0, 1].map(|_| Lone::new(kind).expect("a driver"));
+        let mut lones = [0, 1].map(|_| TestExecutor::new(kind).expect("a driver"));
         let (mut socket, mut peer) = connected(&mut lones[0]);
         let said = whole.clone();
         let peer = thread::spawn(move || {
             let greeting = peer.greeting();
             peer.stream.write_all(&greeting).expect("room");
-            said.chunks(RECORD_BYTES - 1).for_each(|bytes| peer.say(DATA, bytes));
-            peer.say(END, b"");
-            while peer.hear().expect("records") {}
+            said.chunks(RECORD_BYTES - 1).for_each(|bytes| peer.send_record(DATA, bytes));
+            peer.send_record(END, b"");
+            while peer.receive().expect("records") {}
             assert!(peer.transport.has_ended, "the last word");
         });
         let (mut heard, mut has_ended, mut turn) = (Vec::new(), false, 0);
@@ -286,8 +286,8 @@ fn a_connection_moves_with_what_its_transport_has() {
 }
 
 #[test]
-fn rubbish_ends_a_connection_once_and_the_peer_learns_why() {
-    for mut lone in Lone::with_each_driver() {
+fn invalid_input_ends_a_connection_once_and_alerts_the_peer() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (socket, mut peer) = connected(&mut lone);
         let mut wire = peer.greeting();
         peer.transport.record(99, b"what?", &mut wire);
@@ -303,14 +303,14 @@ fn rubbish_ends_a_connection_once_and_the_peer_learns_why() {
             });
         }
         assert_eq!(errors, ["rubbish"]);
-        assert_eq!(peer.hear().expect_err("an alert").to_string(), "rubbish");
+        assert_eq!(peer.receive().expect_err("an alert").to_string(), "rubbish");
         assert_eq!(peer.stream.read(&mut [0]).expect("the end"), 0);
     }
 }
 
 #[test]
-fn a_peer_that_leaves_in_the_handshake_leaves_nothing_behind() {
-    for mut lone in Lone::with_each_driver() {
+fn a_disconnect_during_the_handshake_leaks_nothing() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (socket, mut peer) = connected(&mut lone);
         lone.io.send(socket, Out::from(b"welcome".to_vec()));
         let greeting = peer.greeting();
@@ -333,8 +333,8 @@ fn a_peer_that_leaves_in_the_handshake_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_end_comes_behind_what_a_transport_had() {
-    for mut lone in Lone::with_each_driver() {
+fn the_end_is_reported_after_buffered_plaintext() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (socket, mut peer) = attached(&mut lone);
         let mut wire = peer.greeting();
         peer.transport.record(DATA, b"first", &mut wire);
@@ -366,7 +366,7 @@ fn the_end_comes_behind_what_a_transport_had() {
 
 #[test]
 fn a_peer_that_asks_and_does_not_read_loses_its_connection() {
-    for mut lone in Lone::with_each_driver() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (socket, mut peer) = connected(&mut lone);
         let mut wire = peer.greeting();
         let mut error = None;
@@ -386,7 +386,7 @@ fn a_peer_that_asks_and_does_not_read_loses_its_connection() {
 }
 
 /// Connects to a peer that runs `serve`, and returns the socket and the connect error.
-fn connect(lone: &mut Lone, serve: impl FnOnce(Peer<TcpStream>) + Send + 'static) -> (SocketId, Option<io::Error>) {
+fn connect(lone: &mut TestExecutor, serve: impl FnOnce(Peer<TcpStream>) + Send + 'static) -> (SocketId, Option<io::Error>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let server = thread::spawn(move || serve(Peer::new(listener.accept().expect("a connection").0)));
@@ -407,13 +407,13 @@ fn connect(lone: &mut Lone, serve: impl FnOnce(Peer<TcpStream>) + Send + 'static
 
 #[test]
 fn a_connection_is_made_when_the_handshake_is_over() {
-    for mut lone in Lone::with_each_driver() {
+    for mut lone in TestExecutor::with_each_driver() {
         let (socket, error) = connect(&mut lone, |mut peer| {
             while !peer.transport.is_open {
-                assert!(peer.hear().expect("a greeting"));
+                assert!(peer.receive().expect("a greeting"));
             }
-            peer.say(DATA, b"at once");
-            peer.say(END, b"");
+            peer.send_record(DATA, b"at once");
+            peer.send_record(END, b"");
         });
         assert!(error.is_none(), "{error:?}");
         let (mut heard, mut has_ended) = (Vec::new(), false);

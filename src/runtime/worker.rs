@@ -48,7 +48,7 @@ impl<J: Send + 'static, D: Send + 'static> Worker<J, D> {
     }
 
     /// Queues a job. Returns false if the thread has ended, which happens only after a panic.
-    pub fn give(&self, job: J) -> bool {
+    pub fn submit(&self, job: J) -> bool {
         self.jobs.send(job).is_ok()
     }
 
@@ -66,7 +66,7 @@ mod tests {
     fn jobs_are_answered_in_their_order() {
         let signal = Arc::new(Signal::new().expect("a descriptor"));
         let worker = Worker::start("test", None, signal.clone(), |job: u32| job * 2).expect("a thread");
-        assert!((0..100).all(|job| worker.give(job)));
+        assert!((0..100).all(|job| worker.submit(job)));
         let mut done = Vec::new();
         while done.len() < 100 {
             done.extend(worker.done());

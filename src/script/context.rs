@@ -54,7 +54,7 @@ pub struct Settings {
     /// The registry index of the function to run.
     pub function: c_int,
     pub client_proto: Proto,
-    pub most_reply_bytes: usize,
+    pub max_reply_bytes: usize,
     /// The protocol chosen with `redis.setresp`.
     pub proto: Cell<Proto>,
     /// Whether commands are replicated, as chosen with `redis.set_repl`.

@@ -5,7 +5,7 @@ use super::libs::truncate;
 use super::lua::*;
 use crate::commands::c_string;
 use crate::resp::{DoubleText, Proto, Span, Writer};
-use crate::types::numbers::{parse_i64, whole};
+use crate::types::numbers::{parse_i64, as_integer};
 
 pub const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
 /// The Lua stack slots needed per nesting level of a reply, including those for a checkpoint.
@@ -43,7 +43,7 @@ pub unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static s
 /// any other number with the fewest digits that identify it.
 #[inline]
 fn write_number(out: &mut Vec<u8>, number: f64) {
-    match whole(number) {
+    match as_integer(number) {
         Some(integer) => out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes()),
         None if number.is_nan() && number.is_sign_negative() => out.extend_from_slice(b"-nan"),
         None => out.extend_from_slice(DoubleText::of(number).as_bytes()),
@@ -200,8 +200,8 @@ pub unsafe fn is_counted(l: State, table: c_int) -> bool {
 pub unsafe fn write_result(l: State, context: &Context) {
     let reply = &mut (*context.buffers.get()).reply;
     reply.clear();
-    let max_bytes = context.settings.most_reply_bytes.min(context.vm.heap.limit());
-    let mut encoder = Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).up_to(max_bytes) };
+    let max_bytes = context.settings.max_reply_bytes.min(context.vm.heap.limit());
+    let mut encoder = Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).with_limit(max_bytes) };
     if encoder.value().is_none() {
         context.settings.failed_in_call.set(false);
         encoder.out.out().clear();

@@ -19,7 +19,7 @@ use super::vm::{Reference, Vm};
 use crate::base::random::random_u64;
 use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Proto};
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 pub const NO_SCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVAL.");
 const NO_FUNCTION: Error = Error::text("ERR Function not found");
@@ -33,7 +33,7 @@ const MAX_STALE_SCRIPTS: u64 = 64;
 /// A cache is swept when removals exceed 1/`SWEEP_DIVISOR` of its entries, which keeps the work per removal constant.
 const SWEEP_DIVISOR: u64 = 64;
 /// The garbage collection work per [`Engine::maintain`], expressed as kilobytes of allocation.
-const TEND_COLLECT_KB: c_int = 256;
+const MAINTENANCE_COLLECT_KB: c_int = 256;
 /// The collector cycles needed to free all garbage. The cycle in progress keeps the objects that it has already marked.
 const CYCLES_TO_FREE: u8 = 2;
 /// Compiled scripts are dropped when the heap exceeds 1/`CACHE_DIVISOR` of the memory limit. The registry keeps their
@@ -76,11 +76,11 @@ pub struct Engine {
     removals: u64,
     function_removals: u64,
     /// Seeds `math.random`.
-    dice: Dice,
+    rng: Rng,
     /// The collector cycles left until no garbage remains. `maintained_bytes` is the heap size at the last
     /// [`Engine::maintain`].
     cycles_due: u8,
-    tended_bytes: usize,
+    maintained_bytes: usize,
 }
 
 impl Engine {
@@ -95,9 +95,9 @@ impl Engine {
             lower_case_name: Vec::new(),
             removals: 0,
             function_removals: 0,
-            dice: Dice::new(random_u64()),
+            rng: Rng::new(random_u64()),
             cycles_due: 0,
-            tended_bytes: 0,
+            maintained_bytes: 0,
         }
     }
 
@@ -117,18 +117,18 @@ impl Engine {
     }
 
     /// Incrementally frees stale programs, spare stacks and garbage. Call this about ten times per second.
-    pub fn tend(&mut self) {
+    pub fn maintain(&mut self) {
         let Some(pool) = self.pool.clone() else { return };
         self.drop_removed_scripts(0);
         self.sweep_functions(0);
         pool.trim();
-        if self.heap.used() != self.tended_bytes {
+        if self.heap.used() != self.maintained_bytes {
             self.cycles_due = CYCLES_TO_FREE;
         }
-        if self.cycles_due > 0 && pool.vm.collect_step(TEND_COLLECT_KB) {
+        if self.cycles_due > 0 && pool.vm.collect_step(MAINTENANCE_COLLECT_KB) {
             self.cycles_due -= 1;
         }
-        self.tended_bytes = self.heap.used();
+        self.maintained_bytes = self.heap.used();
     }
 
     /// Returns the program for the first argument of EVAL, EVALSHA or FCALL, compiling and registering it if needed.
@@ -164,9 +164,9 @@ impl Engine {
     ) -> Result<Run, Error> {
         let settings = Settings {
             client_proto: proto,
-            most_reply_bytes,
+            max_reply_bytes: most_reply_bytes,
             replicates: true.into(),
-            random: self.dice.roll().into(),
+            random: self.rng.next_u64().into(),
             ..Settings::default()
         };
         Run::start(self.pool()?, program, &Input { args: *args, keys }, settings)
@@ -212,7 +212,7 @@ impl Engine {
             self.by_sha.clear();
             self.by_body.clear();
         }
-        let (flags, source) = shebang::of_script(body)?;
+        let (flags, source) = shebang::parse_script(body)?;
         let prefix = "ERR Error compiling script (new function): ";
         let function = self.pool()?.vm.compile(source, c"@user_script", Slot::ScriptEnv, prefix)?;
         let script = register(&self.registry);
@@ -274,7 +274,7 @@ impl Engine {
             return Ok(cached.program.clone());
         }
         self.functions.remove(name);
-        for (function, callback) in self.run_library(shebang::of_library(&library.code)?.1, RELOAD_TIMEOUT)? {
+        for (function, callback) in self.run_library(shebang::parse_library(&library.code)?.1, RELOAD_TIMEOUT)? {
             let program = Program::new(callback, Kind::Function, &function.name, Some(function.flags));
             let cached = CachedFunction { library: library.clone(), program, checked_at };
             self.functions.insert(function.name.to_ascii_lowercase(), cached);
@@ -295,7 +295,7 @@ impl Engine {
         timeout: Duration,
         is_taken: impl FnOnce(&[u8]) -> bool,
     ) -> Result<Arc<Library>, Error> {
-        let (name, source) = shebang::of_library(code)?;
+        let (name, source) = shebang::parse_library(code)?;
         if is_taken(&name) {
             return Err(Error::concat(&[b"ERR Library '", &name, b"' already exists"]));
         }
@@ -312,13 +312,13 @@ impl Engine {
         let program = Program::new(chunk, Kind::Library, b"", None);
         let mut run = self.start(&program, &Args::new(&[], &[], &[]), 0, Proto::Resp2, usize::MAX)?;
         let started = Instant::now();
-        vm.show_to_libraries(Slot::LoadGlobals);
+        vm.set_library_globals(Slot::LoadGlobals);
         while run.resume() != Event::Done {
             if started.elapsed() > timeout {
                 run.abort(&Error::text("ERR FUNCTION LOAD timeout"));
             }
         }
-        vm.show_to_libraries(Slot::FunctionGlobals);
+        vm.set_library_globals(Slot::FunctionGlobals);
         run.registered().map_err(|text| Error::concat(&[b"ERR Error registering functions: ", text]))
     }
 }

@@ -51,7 +51,7 @@ pub enum Retention {
 
 /// Statistics for INFO and FUNCTION STATS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct RegistryStats {
     pub scripts: usize,
     pub script_bytes: usize,
     pub evicted_scripts: u64,
@@ -111,9 +111,9 @@ impl Registry {
         lock(&self.libraries).with_function(lower_case_name).cloned()
     }
 
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> RegistryStats {
         let (libraries, scripts) = (lock(&self.libraries), lock(&self.scripts));
-        Figures {
+        RegistryStats {
             scripts: scripts.by_sha.len(),
             script_bytes: scripts.bytes,
             evicted_scripts: self.evictions.load(Relaxed),

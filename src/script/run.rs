@@ -299,7 +299,7 @@ impl Run {
             message.extend([b" script: ", self.program.name(), b", on ", &position, b"."].concat());
         }
         let settings = &self.context().settings;
-        let fits = message.len() <= settings.most_reply_bytes.max(KEPT_BYTES);
+        let fits = message.len() <= settings.max_reply_bytes.max(KEPT_BYTES);
         settings.failed_in_call.set(from_call && fits);
         self.last = Event::Done;
         self.reply().clear();

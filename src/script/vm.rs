@@ -88,19 +88,19 @@ impl Vm {
     pub fn collect_if_needed(&self) {
         if self.heap.needs_collection() {
             // SAFETY: runs in a protected call.
-            self.collector(|l| unsafe { self.heap.collect(l) });
+            self.without_memory_limit(|l| unsafe { self.heap.collect(l) });
         }
     }
 
     /// Runs the collector for the equivalent of `kb` kilobytes of allocation. Returns whether a cycle has ended.
     pub fn collect_step(&self, kb: c_int) -> bool {
         // SAFETY: runs in a protected call.
-        self.collector(|l| unsafe { lua_gc(l, LUA_GCSTEP, kb) == 1 })
+        self.without_memory_limit(|l| unsafe { lua_gc(l, LUA_GCSTEP, kb) == 1 })
     }
 
     /// Runs `work` with the memory limit lifted. A protected call and the collector allocate a little, which must
     /// succeed even when memory is full.
-    fn collector(&self, work: impl Fn(State) -> bool) -> bool {
+    fn without_memory_limit(&self, work: impl Fn(State) -> bool) -> bool {
         self.heap.unlimited.set(true);
         let outcome = self.protect(work);
         self.heap.unlimited.set(false);
@@ -122,7 +122,7 @@ impl Vm {
     }
 
     /// Selects the globals that library code sees.
-    pub fn show_to_libraries(&self, globals: Slot) {
+    pub fn set_library_globals(&self, globals: Slot) {
         // SAFETY: the main thread is idle, and setting a field that exists raises nothing.
         unsafe {
             Slot::FunctionEnv.push(self.main);

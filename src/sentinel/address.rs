@@ -74,7 +74,7 @@ impl Names {
     }
 
     /// Returns whether `host` is acceptable. Without `resolve-hostnames`, only IP addresses are.
-    pub fn may_be(&self, host: &str) -> bool {
+    pub fn is_allowed(&self, host: &str) -> bool {
         is_host(host) && (self.resolve || host.parse::<IpAddr>().is_ok())
     }
 
@@ -94,7 +94,7 @@ impl Names {
     }
 
     /// Returns the host in the form that is announced to clients and peers.
-    pub fn shown(&self, address: &Address) -> String {
+    pub fn announced_host(&self, address: &Address) -> String {
         match self.ip(&address.host).filter(|_| !self.announce) {
             Some(ip) => ip.to_string(),
             None => address.host.clone(),
@@ -102,8 +102,8 @@ impl Names {
     }
 
     /// Returns the `host:port` name that identifies a replica at this address.
-    pub fn place(&self, address: &Address) -> String {
-        let host = self.shown(address);
+    pub fn host_port(&self, address: &Address) -> String {
+        let host = self.announced_host(address);
         if host.contains(':') { format!("[{host}]:{}", address.port) } else { format!("{host}:{}", address.port) }
     }
 }
@@ -119,10 +119,10 @@ mod tests {
         names.learn("cache-1", "10.0.0.1".parse().unwrap());
         assert!(names.same_host("CACHE-1", "10.0.0.1"));
         let address = Address::new("cache-1", 6379);
-        assert_eq!(names.place(&address), "10.0.0.1:6379");
+        assert_eq!(names.host_port(&address), "10.0.0.1:6379");
         names.announce = true;
-        assert_eq!(names.place(&address), "cache-1:6379");
-        assert_eq!(names.place(&Address::new("::1", 7)), "[::1]:7");
+        assert_eq!(names.host_port(&address), "cache-1:6379");
+        assert_eq!(names.host_port(&Address::new("::1", 7)), "[::1]:7");
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn of_too_many_names_those_in_use_are_kept() {
+    fn trimming_keeps_the_names_in_use() {
         let mut names = Names::default();
         for number in 0..2 * MAX_SPARE_NAMES {
             names.learn(&format!("cache-{number}"), "10.0.0.1".parse().unwrap());
@@ -146,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn names_are_taken_where_they_may_be() {
+    fn host_names_are_accepted_only_if_allowed() {
         let mut names = Names::default();
-        assert!(names.may_be("::1") && !names.may_be("cache-1") && !names.may_be(""));
+        assert!(names.is_allowed("::1") && !names.is_allowed("cache-1") && !names.is_allowed(""));
         names.resolve = true;
-        assert!(names.may_be("cache-1"));
+        assert!(names.is_allowed("cache-1"));
     }
 }

@@ -7,7 +7,7 @@ use tracing::{info, warn};
 use super::address::Address;
 use super::group::Group;
 use super::hello::{CHANNEL, Hello, is_id};
-use super::instance::{Instance, Kind, Moving};
+use super::instance::{Instance, Kind, Reconf};
 use super::planned::Request;
 use super::{Crashes, Level, Sentinel};
 use crate::commands::Error;
@@ -21,7 +21,7 @@ const NOT_AN_INTEGER: Error = Error::NotInteger;
 
 /// The state of a command's reply. [`Sentinel::finish_reply`] completes it after the state has been saved.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answered {
+pub enum ReplyState {
     Written,
     /// Reply OK if the save succeeded.
     WhenSaved,
@@ -38,24 +38,24 @@ fn word(args: &Args<'_>, i: usize) -> String {
 
 impl Sentinel {
     /// Executes a client command whose arity has been checked. [`Sentinel::finish_reply`] must then complete the reply.
-    pub fn command(&mut self, args: &Args<'_>, now_ms: u64, out: &mut Writer<'_>) -> Result<Answered, Error> {
+    pub fn command(&mut self, args: &Args<'_>, now_ms: u64, out: &mut Writer<'_>) -> Result<ReplyState, Error> {
         self.set_time(now_ms);
         let before = self.actions.len();
         let result = self.execute(args, out);
         // Most commands are repeated messages from other Sentinels, which change nothing.
         if self.unsaved || self.actions.len() > before {
-            self.tend();
+            self.run_due_work();
         }
         result
     }
 
     /// Completes the reply after the attempt to save the state, whose outcome is `is_saved`.
-    pub fn answer(&self, answered: Answered, is_saved: bool, out: &mut Writer<'_>) -> Result<(), Error> {
+    pub fn finish_reply(&self, answered: ReplyState, is_saved: bool, out: &mut Writer<'_>) -> Result<(), Error> {
         match answered {
-            Answered::Written => {}
-            Answered::WhenSaved if is_saved => out.ok(),
-            Answered::WhenSaved => return Err(Error::text("ERR Failed to save config file. Check server logs.")),
-            Answered::Opinion { is_down, vote } => {
+            ReplyState::Written => {}
+            ReplyState::WhenSaved if is_saved => out.ok(),
+            ReplyState::WhenSaved => return Err(Error::text("ERR Failed to save config file. Check server logs.")),
+            ReplyState::Opinion { is_down, vote } => {
                 let voted = vote.and_then(|name| self.groups.get(&name));
                 out.array(3);
                 out.int(is_down.into());
@@ -66,17 +66,17 @@ impl Sentinel {
         Ok(())
     }
 
-    fn execute(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<Answered, Error> {
+    fn execute(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<ReplyState, Error> {
         if args.is(0, "role") {
             self.write_role(out);
-            return Ok(Answered::Written);
+            return Ok(ReplyState::Written);
         }
         if args.is(0, "info") {
             out.raw(self.info().as_bytes());
-            return Ok(Answered::Written);
+            return Ok(ReplyState::Written);
         }
         if args.is(0, "publish") {
-            return self.take_hello(args, out);
+            return self.on_publish(args, out);
         }
         let name = word(args, 2);
         match word(args, 1).to_ascii_lowercase().as_str() {
@@ -104,13 +104,13 @@ impl Sentinel {
             "get-primary-addr-by-name" | "get-master-addr-by-name" => match self.groups.get(&name) {
                 None => out.null_array(),
                 Some(group) => {
-                    let address = &group.current().address;
+                    let address = &group.current_primary().address;
                     out.array(2);
-                    out.bulk_str(&self.names.shown(address));
+                    out.bulk_str(&self.names.announced_host(address));
                     out.bulk_int(address.port.into());
                 }
             },
-            "is-primary-down-by-addr" | "is-master-down-by-addr" => return self.give_opinion(args),
+            "is-primary-down-by-addr" | "is-master-down-by-addr" => return self.is_primary_down_by_addr(args),
             "ckquorum" => self.check_quorum(&name, out)?,
             "info-cache" => self.write_info_cache(args, out),
             "pending-scripts" => self.write_scripts(out),
@@ -132,15 +132,15 @@ impl Sentinel {
                 let quorum = parse_i64(args.get(5)).ok_or(Error::text("ERR Invalid quorum"))?;
                 let port = parse_i64(args.get(4)).ok_or(Error::text("ERR Invalid port"))?;
                 self.add_group(&name, &word(args, 3), port, quorum)?;
-                return Ok(Answered::WhenSaved);
+                return Ok(ReplyState::WhenSaved);
             }
             "remove" => {
                 self.remove(&name)?;
-                return Ok(Answered::WhenSaved);
+                return Ok(ReplyState::WhenSaved);
             }
             "flushconfig" => {
                 self.unsaved = true;
-                return Ok(Answered::WhenSaved);
+                return Ok(ReplyState::WhenSaved);
             }
             "set" => return self.set(args),
             "config" => return self.config(args, out),
@@ -148,7 +148,7 @@ impl Sentinel {
             "simulate-failure" => self.simulate_failure(args, out)?,
             _ => return Err(Error::subcommand_syntax(args)),
         }
-        Ok(Answered::Written)
+        Ok(ReplyState::Written)
     }
 
     fn group(&self, name: &str) -> Result<&Group, Error> {
@@ -160,14 +160,14 @@ impl Sentinel {
     fn add_group(&mut self, name: &str, host: &str, port: i64, quorum: i64) -> Result<(), Error> {
         let quorum = u32::try_from(quorum).ok().filter(|quorum| *quorum > 0);
         let quorum = quorum.ok_or(Error::text("ERR Quorum must be 1 or greater."))?;
-        if !self.names.may_be(host) {
+        if !self.names.is_allowed(host) {
             return Err(Error::text("ERR Invalid IP address or hostname specified"));
         }
         let port = u16::try_from(port).map_err(|_| Error::text("ERR Invalid port number."))?;
         self.monitor(name, Address::new(host, port), quorum).map_err(|error| Error::with(format!("ERR {error}")))?;
         self.unsaved = true;
         self.with_group(name, |sentinel, group| {
-            sentinel.tell(Level::Warning, "+monitor", group, &group.primary, &format!(" quorum {quorum}"));
+            sentinel.instance_event(Level::Warning, "+monitor", group, &group.primary, &format!(" quorum {quorum}"));
         });
         Ok(())
     }
@@ -177,11 +177,11 @@ impl Sentinel {
         if group.failover.is_handing_over() {
             self.revert_hand_over(&mut group);
         }
-        self.tell(Level::Warning, "-monitor", &group, &group.primary, "");
+        self.instance_event(Level::Warning, "-monitor", &group, &group.primary, "");
         self.unsaved = true;
         let Group { primary, replicas, sentinels, .. } = *group;
         let rest = replicas.into_values().chain(sentinels.into_values());
-        std::iter::once(primary).chain(rest).for_each(|instance| self.leave_link(instance.link));
+        std::iter::once(primary).chain(rest).for_each(|instance| self.release_link(instance.link));
         Ok(())
     }
 
@@ -194,18 +194,18 @@ impl Sentinel {
             self.with_group(name, |sentinel, group| {
                 if group.failover.has_promoted() {
                     // The other Sentinels already know the new primary.
-                    let promoted = group.current().address.clone();
+                    let promoted = group.current_primary().address.clone();
                     sentinel.switch_primary(group, &promoted);
                 } else {
                     sentinel.revert_hand_over(group);
                 }
                 let replicas = std::mem::take(&mut group.replicas).into_values();
                 for instance in replicas.chain(std::mem::take(&mut group.sentinels).into_values()) {
-                    sentinel.leave_link(instance.link);
+                    sentinel.release_link(instance.link);
                 }
                 sentinel.disconnect(group.primary.link);
                 let name = group.name.clone();
-                group.primary.becomes(Kind::Primary, name);
+                group.primary.reset_as(Kind::Primary, name);
                 group.primary.run_id = None;
                 group.primary.info_ms = None;
                 group.primary.info_asked_ms = None;
@@ -217,7 +217,7 @@ impl Sentinel {
                     link.refused_since = None;
                     link.retry_ms = sentinel.clock.now_ms;
                 }
-                sentinel.tell(Level::Warning, "+reset-master", group, &group.primary, "");
+                sentinel.instance_event(Level::Warning, "+reset-master", group, &group.primary, "");
             });
         }
         self.unsaved |= !names.is_empty();
@@ -260,10 +260,10 @@ impl Sentinel {
     // Other Sentinels
 
     /// IS-MASTER-DOWN-BY-ADDR ip port epoch candidate
-    fn give_opinion(&mut self, args: &Args<'_>) -> Result<Answered, Error> {
+    fn is_primary_down_by_addr(&mut self, args: &Args<'_>) -> Result<ReplyState, Error> {
         let port = parse_i64(args.get(3)).ok_or(NOT_AN_INTEGER)?;
         let epoch = parse_i64(args.get(4)).ok_or(NOT_AN_INTEGER)?;
-        let epoch = u64::try_from(epoch).ok().filter(|epoch| self.believes(*epoch)).unwrap_or(0);
+        let epoch = u64::try_from(epoch).ok().filter(|epoch| self.is_plausible_epoch(*epoch)).unwrap_or(0);
         let candidate = word(args, 5);
         let address = Address::new(&word(args, 2), u16::try_from(port).unwrap_or(0));
         let found = self.groups.values().find(|group| self.names.same(&group.primary.address, &address));
@@ -272,11 +272,11 @@ impl Sentinel {
         if let Some(name) = &vote {
             self.with_group(name, |sentinel, group| sentinel.vote(group, epoch, &candidate));
         }
-        Ok(Answered::Opinion { is_down, vote })
+        Ok(ReplyState::Opinion { is_down, vote })
     }
 
     /// Handles PUBLISH, which Sentinels use to send hello messages to each other as well as to nodes.
-    fn take_hello(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<Answered, Error> {
+    fn on_publish(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<ReplyState, Error> {
         if args.get(1) != CHANNEL.as_bytes() {
             return Err(Error::text("ERR Only HELLO messages are accepted by Sentinel instances."));
         }
@@ -284,7 +284,7 @@ impl Sentinel {
             self.on_hello(&hello);
         }
         out.int(1);
-        Ok(Answered::Written)
+        Ok(ReplyState::Written)
     }
 
     // Replies
@@ -305,11 +305,11 @@ impl Sentinel {
         let link = self.links.get(&instance.link);
         let mut fields = vec![
             ("name", instance.name.clone()),
-            ("ip", self.names.shown(&instance.address)),
+            ("ip", self.names.announced_host(&instance.address)),
             ("port", instance.address.port.to_string()),
             ("runid", instance.run_id.clone().unwrap_or_default()),
             ("flags", self.flags(group, instance).join(",")),
-            ("link-pending-commands", link.map_or(0, |link| link.asked.len()).to_string()),
+            ("link-pending-commands", link.map_or(0, |link| link.pending.len()).to_string()),
             ("link-refcount", link.map_or(0, |link| link.users).to_string()),
         ];
         if let Some(stage) = group.failover.stage.filter(|_| instance.kind == Kind::Primary) {
@@ -353,9 +353,9 @@ impl Sentinel {
             (instance.opinion.is_down, "master_down"),
             (is_primary && group.failover.stage.is_some(), "failover_in_progress"),
             (instance.is_promoted, "promoted"),
-            (matches!(instance.moving, Moving::Sent { .. }), "reconf_sent"),
-            (instance.moving == Moving::Synchronising, "reconf_inprog"),
-            (instance.moving == Moving::Done, "reconf_done"),
+            (matches!(instance.reconf, Reconf::Sent { .. }), "reconf_sent"),
+            (instance.reconf == Reconf::Synchronising, "reconf_inprog"),
+            (instance.reconf == Reconf::Done, "reconf_done"),
             (is_primary && group.failover.needs_no_votes(), "force_failover"),
             (link.is_some_and(|link| link.killed_script), "script_kill_sent"),
             (instance.rebooted_ms.is_some(), "master_reboot"),
@@ -394,7 +394,7 @@ impl Sentinel {
             out.bulk_str("argv");
             out.array(job.words.len());
             job.words.iter().for_each(|word| out.bulk_str(word));
-            let (flags, name, time) = if job.runs {
+            let (flags, name, time) = if job.is_running {
                 ("running", "run-time", now_ms.saturating_sub(job.at_ms))
             } else {
                 ("scheduled", "run-delay", job.at_ms.saturating_sub(now_ms))
@@ -444,15 +444,15 @@ impl Sentinel {
                 text,
                 "master{number}:name={},status={status},address={}:{},slaves={},sentinels={}\r\n",
                 group.name,
-                self.names.shown(address),
+                self.names.announced_host(address),
                 address.port,
                 group.replicas.len(),
                 group.sentinels.len() + 1
             );
         }
-        for (number, group) in self.groups.values().enumerate().filter(|(_, group)| group.failover.course.ended_ms > 0)
+        for (number, group) in self.groups.values().enumerate().filter(|(_, group)| group.failover.timeline.ended_ms > 0)
         {
-            let course = &group.failover.course;
+            let course = &group.failover.timeline;
             let after = |at_ms: u64| at_ms.saturating_sub(course.started_ms);
             let _ = write!(
                 text,

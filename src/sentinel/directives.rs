@@ -21,13 +21,13 @@ const NO_SUCH_GROUP: &str = "No such master with specified name.";
 const NOT_A_TIME: &str = "negative or zero time parameter.";
 
 /// Whether the directive names a group as its first argument.
-pub(super) fn is_of_group(name: &str) -> bool {
-    turn(name) > 0
+pub(super) fn is_group_directive(name: &str) -> bool {
+    load_pass(name) > 0
 }
 
 /// Returns the pass in which a directive is loaded, whatever its position in the file: 0 for global settings, 1 for
 /// `monitor`, 2 for group settings. Later passes depend on earlier ones.
-fn turn(name: &str) -> u8 {
+fn load_pass(name: &str) -> u8 {
     const GLOBAL: [&str; 10] = [
         "announce-ip",
         "announce-port",
@@ -57,7 +57,7 @@ fn yes_or_no(value: &str) -> Option<bool> {
     }
 }
 
-fn some(value: &str) -> Option<String> {
+fn non_empty(value: &str) -> Option<String> {
     (!value.is_empty()).then(|| value.to_owned())
 }
 
@@ -65,7 +65,7 @@ fn quoted(value: &str) -> String {
     quote(&byte_text::decode(value))
 }
 
-fn time(value: &str) -> Result<u64, String> {
+fn parse_ms(value: &str) -> Result<u64, String> {
     value.parse().ok().filter(|ms| (1..=MAX_PERIOD_MS).contains(ms)).ok_or_else(|| NOT_A_TIME.to_owned())
 }
 
@@ -80,7 +80,7 @@ impl Sentinel {
         for pass in 0..=2 {
             for (index, words) in lines.iter().enumerate() {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                if words.first().is_some_and(|name| turn(name) == pass) {
+                if words.first().is_some_and(|name| load_pass(name) == pass) {
                     self.load_line(&words).map_err(|error| (index, error))?;
                 }
             }
@@ -125,13 +125,13 @@ impl Sentinel {
     pub(super) fn load_global(&mut self, name: &str, value: &str) -> Result<(), String> {
         let flag = || yes_or_no(value).ok_or_else(|| format!("Please specify yes or no for the {name} option."));
         match name {
-            "announce-ip" => self.identity.announce_ip = some(value),
+            "announce-ip" => self.identity.announce_ip = non_empty(value),
             "announce-port" => {
                 let port: u16 = value.parse().map_err(|_| "Invalid port number.".to_owned())?;
                 self.identity.announce_port = (port != 0).then_some(port);
             }
-            "sentinel-user" => self.identity.sentinel_user = some(value),
-            "sentinel-pass" => self.identity.sentinel_pass = some(value),
+            "sentinel-user" => self.identity.sentinel_user = non_empty(value),
+            "sentinel-pass" => self.identity.sentinel_pass = non_empty(value),
             "resolve-hostnames" => self.names.resolve = flag()?,
             "announce-hostnames" => self.names.announce = flag()?,
             _ => return Err(unknown()),
@@ -153,7 +153,7 @@ impl Sentinel {
             ("known-slave" | "known-replica", [host, port]) => {
                 let address = Address::new(host, port.parse().map_err(|_| "Invalid port number.")?);
                 // Names that were unresolved at first may have been saved as the same address.
-                if !group.replicas.contains_key(&self.names.place(&address)) {
+                if !group.replicas.contains_key(&self.names.host_port(&address)) {
                     self.add_replica(group, address);
                 }
             }
@@ -172,7 +172,7 @@ impl Sentinel {
                     return Err("Same command renamed multiple times with rename-command.".to_owned());
                 }
             }
-            (_, [value]) => return change(&mut group.settings, name, value),
+            (_, [value]) => return change_setting(&mut group.settings, name, value),
             _ => return Err(unknown()),
         }
         Ok(())
@@ -189,7 +189,7 @@ impl Sentinel {
         {
             return Err("A master name has no blanks, commas or quotes.");
         }
-        if !self.names.may_be(&address.host) {
+        if !self.names.is_allowed(&address.host) {
             return Err("Can't resolve instance hostname.");
         }
         let link = self.new_link(Owner::Primary { group: name.to_owned() }, &address);
@@ -234,7 +234,7 @@ impl Sentinel {
         }
         // Keep the option while any primary is saved by name, even if it was switched off. Otherwise the file would not
         // load.
-        let is_named = |group: &Group| !self.names.may_be(&group.current().address.host);
+        let is_named = |group: &Group| !self.names.is_allowed(&group.current_primary().address.host);
         if self.names.resolve || self.groups.values().any(|group| is_named(group)) {
             lines.push("resolve-hostnames yes".to_owned());
         }
@@ -259,8 +259,8 @@ impl Sentinel {
 
     fn group_directives(&self, lines: &mut Vec<String>, group: &Group, down_after_ms: u64, timeout_ms: u64) {
         let (name, settings) = (quote_if_needed(&byte_text::decode(&group.name)), &group.settings);
-        let current = &group.current().address;
-        let host = |address: &Address| self.names.shown(address);
+        let current = &group.current_primary().address;
+        let host = |address: &Address| self.names.announced_host(address);
         // A primary that was given by its name is saved by its name, so that it is looked up again after a restart.
         lines.push(format!("monitor {name} {} {} {}", current.host, current.port, settings.quorum));
         let mut emit = |directive: &str, value: Option<String>| {
@@ -297,18 +297,18 @@ impl Sentinel {
 }
 
 /// Changes a group setting. Directives and `SENTINEL SET` use the same names.
-pub(super) fn change(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
+pub(super) fn change_setting(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
     let executable = |what: &str| match value {
         "" => Ok(None),
         path if is_executable(path) => Ok(Some(path.to_owned())),
         _ => Err(format!("{what} script seems non existing or non executable.")),
     };
     match name {
-        "down-after-milliseconds" => settings.down_after_ms = time(value)?,
+        "down-after-milliseconds" => settings.down_after_ms = parse_ms(value)?,
         "refused-after-milliseconds" => {
-            settings.refused_after_ms = if value == "0" { None } else { Some(time(value)?) };
+            settings.refused_after_ms = if value == "0" { None } else { Some(parse_ms(value)?) };
         }
-        "failover-timeout" => settings.failover_timeout_ms = time(value)?,
+        "failover-timeout" => settings.failover_timeout_ms = parse_ms(value)?,
         "parallel-syncs" => {
             // With 0, no failover could finish.
             let syncs = value.parse().ok().filter(|syncs| *syncs > 0);
@@ -319,10 +319,10 @@ pub(super) fn change(settings: &mut Settings, name: &str, value: &str) -> Result
         }
         "notification-script" => settings.notification_script = executable("Notification")?,
         "client-reconfig-script" => settings.client_reconfig_script = executable("Client reconfiguration")?,
-        "auth-pass" => settings.auth_pass = some(value),
-        "auth-user" => settings.auth_user = some(value),
+        "auth-pass" => settings.auth_pass = non_empty(value),
+        "auth-user" => settings.auth_user = non_empty(value),
         "master-reboot-down-after-period" | "primary-reboot-down-after-period" => {
-            settings.reboot_down_after_ms = if value == "0" { 0 } else { time(value)? };
+            settings.reboot_down_after_ms = if value == "0" { 0 } else { parse_ms(value)? };
         }
         _ => return Err(unknown()),
     }

@@ -37,9 +37,9 @@ const NAMES: u32 = 2;
 const UNSENT_BYTES: usize = 256 * 1024;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// Timer granularity: deadlines are rounded up to a multiple of this, so that close ones fire together.
-const TOGETHER_MS: u64 = 5;
+const TIMER_GRANULARITY_MS: u64 = 5;
 /// Interval at which running scripts are polled.
-const SCRIPT_LOOK_MS: u64 = 100;
+const SCRIPT_POLL_MS: u64 = 100;
 /// Exit code reported for a script that cannot be started. It causes no retry.
 const NOT_STARTED: i32 = 2;
 /// Exit code of a simulated crash, the same as in Redis.
@@ -102,7 +102,7 @@ pub fn start(core: &Rc<Core<Watcher>>) {
         for name in watcher.machine.host_names() {
             watcher.resolve(io, &name);
         }
-        watcher.tell(io, Event::Woken);
+        watcher.dispatch(io, Event::Woken);
     });
 }
 
@@ -166,24 +166,24 @@ impl Watcher {
     fn wake_if_due(&mut self, io: &mut ShardIo) {
         if self.alarm_ms <= self.now_ms() {
             self.alarm_ms = u64::MAX;
-            self.look_after_scripts(io);
-            self.links.tend(io, Instant::now());
-            self.tell(io, Event::Woken);
+            self.reap_scripts(io);
+            self.links.check_timeouts(io, Instant::now());
+            self.dispatch(io, Event::Woken);
         }
         let now_ms = self.now_ms();
-        let poll_ms = if self.scripts.is_empty() { u64::MAX } else { now_ms + SCRIPT_LOOK_MS };
+        let poll_ms = if self.scripts.is_empty() { u64::MAX } else { now_ms + SCRIPT_POLL_MS };
         // Coalesce deadlines that are close together.
-        let wakes_at = self.machine.wakes_at().min(poll_ms).max(now_ms + 1).next_multiple_of(TOGETHER_MS);
+        let wakes_at = self.machine.wakes_at().min(poll_ms).max(now_ms + 1).next_multiple_of(TIMER_GRANULARITY_MS);
         self.alarm_ms = self.alarm_ms.min(wakes_at);
     }
 
     // The state machine
 
-    fn tell(&mut self, io: &mut ShardIo, event: Event<'_>) {
+    fn dispatch(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let now_ms = self.now_ms();
         self.machine.handle(event, now_ms);
         self.save();
-        self.act(io);
+        self.run_actions(io);
     }
 
     /// Saves any unsaved state. Returns whether the state is on disk.
@@ -199,7 +199,7 @@ impl Watcher {
         is_saved
     }
 
-    fn act(&mut self, io: &mut ShardIo) {
+    fn run_actions(&mut self, io: &mut ShardIo) {
         for action in self.machine.take_actions() {
             match action {
                 Action::Connect { link, line, address } => {
@@ -208,7 +208,7 @@ impl Watcher {
                         port: address.port,
                         from: self.config.bind_source_addr.parse().ok(),
                         keepalive: KEEPALIVE,
-                        unsent_bytes: UNSENT_BYTES,
+                        max_unsent_bytes: UNSENT_BYTES,
                         tls: self.config.replication_tls(),
                     };
                     let socket = self.links.open(io, target);
@@ -248,8 +248,8 @@ impl Watcher {
 
     fn on_socket_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
-            SocketEvent::Readable { token: SIGNALS } => self.obey_signals(io),
-            SocketEvent::Readable { token: NAMES } => self.on_names(io),
+            SocketEvent::Readable { token: SIGNALS } => self.handle_signals(io),
+            SocketEvent::Readable { token: NAMES } => self.on_resolved(io),
             SocketEvent::Connected { socket, error: None } => self.on_connected(io, socket),
             SocketEvent::Connected { socket, error: Some(error) } | SocketEvent::SendFailed { socket, error } => {
                 self.on_lost(io, socket, Some(&error));
@@ -269,17 +269,17 @@ impl Watcher {
     fn on_connected(&mut self, io: &mut ShardIo, socket: SocketId) {
         let Some((link, line)) = self.sockets.get(&socket).copied() else { return };
         io.start_receiving(socket);
-        let ends = self.links.ends(socket);
+        let ends = self.links.endpoints(socket);
         let ip = |address: Option<std::net::SocketAddr>| address.map(|address| address.ip().to_canonical());
         let (own_ip, peer_ip) = (ip(ends.and_then(|ends| ends.local)), ip(ends.and_then(|ends| ends.peer)));
-        self.tell(io, Event::Connected { link, line, own_ip, peer_ip });
+        self.dispatch(io, Event::Connected { link, line, own_ip, peer_ip });
     }
 
     fn on_lost(&mut self, io: &mut ShardIo, socket: SocketId, error: Option<&std::io::Error>) {
         let Some((link, line)) = self.sockets.get(&socket).copied() else { return };
         self.close(io, link, line);
         let refused = error.is_some_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused);
-        self.tell(io, Event::Lost { link, line, refused });
+        self.dispatch(io, Event::Lost { link, line, refused });
     }
 
     fn on_received(&mut self, io: &mut ShardIo, socket: SocketId, data: &[u8]) {
@@ -293,7 +293,7 @@ impl Watcher {
             match reply::parse(rest) {
                 Ok(Some((reply, len))) => {
                     rest = &rest[len..];
-                    self.tell(io, Event::Replied { link, line, reply: &reply });
+                    self.dispatch(io, Event::Replied { link, line, reply: &reply });
                 }
                 Ok(None) => {
                     debug_assert!(rest.len() < MAX_REPLY_BYTES);
@@ -302,7 +302,7 @@ impl Watcher {
                     }
                     return;
                 }
-                Err(reply::NoReply) => {
+                Err(reply::InvalidReply) => {
                     warn!("Invalid reply from a monitored instance: closing the connection.");
                     return self.on_lost(io, socket, None);
                 }
@@ -323,15 +323,15 @@ impl Watcher {
             }
         }
         if let Some(resolver) = &mut self.resolver {
-            resolver.ask(name);
+            resolver.request(name);
         }
     }
 
-    fn on_names(&mut self, io: &mut ShardIo) {
+    fn on_resolved(&mut self, io: &mut ShardIo) {
         let answers = self.resolver.as_mut().map(Resolver::answers).into_iter().flatten().collect::<Vec<_>>();
         for (name, found) in answers {
             match found.map(|addresses| addresses.first().map(|address| address.ip().to_canonical())) {
-                Ok(Some(ip)) => self.tell(io, Event::Resolved { name: &name, ip }),
+                Ok(Some(ip)) => self.dispatch(io, Event::Resolved { name: &name, ip }),
                 Ok(None) => warn!("Failed to resolve hostname '{name}'"),
                 Err(error) => warn!("Failed to resolve hostname '{name}': {error}"),
             }
@@ -360,7 +360,7 @@ impl Watcher {
         }
     }
 
-    fn look_after_scripts(&mut self, io: &mut ShardIo) {
+    fn reap_scripts(&mut self, io: &mut ShardIo) {
         let mut ended = Vec::new();
         self.scripts.retain(|job, child| match child.try_wait() {
             Ok(None) => true,
@@ -375,7 +375,7 @@ impl Watcher {
             }
         });
         for (job, code, signal) in ended {
-            self.tell(io, Event::ScriptEnded { job, code, signal });
+            self.dispatch(io, Event::ScriptEnded { job, code, signal });
         }
     }
 
@@ -386,7 +386,7 @@ impl Watcher {
             Control::Sentinel { args, proto, answer } => {
                 let reply = self.command(&args, proto);
                 answer.send(io, reply);
-                self.act(io);
+                self.run_actions(io);
             }
             Control::Configure { config, answer } => {
                 self.machine.identity.requirepass =
@@ -395,7 +395,7 @@ impl Watcher {
                 answer.send(io, ());
             }
             Control::Status(answer) => answer.send(io, Default::default()),
-            Control::ResetFigures(answer) => answer.send(io, ()),
+            Control::ResetStats(answer) => answer.send(io, ()),
             Control::Kill { answer, .. } => answer.send(io, 0),
             Control::ShutDown { .. } => self.end_process(io),
             Control::AbortShutdown(answer) => answer.send(io, false),
@@ -408,11 +408,11 @@ impl Watcher {
         let now_ms = self.now_ms();
         let answered = self.machine.command(&args.args(), now_ms, &mut Writer::new(&mut out, proto));
         let is_saved = self.save();
-        self.machine.answer(answered?, is_saved, &mut Writer::new(&mut out, proto))?;
+        self.machine.finish_reply(answered?, is_saved, &mut Writer::new(&mut out, proto))?;
         Ok(out)
     }
 
-    fn obey_signals(&mut self, io: &mut ShardIo) {
+    fn handle_signals(&mut self, io: &mut ShardIo) {
         while let Some(signal) = self.signals.next() {
             warn!("Received {} scheduling shutdown...", signal.name());
             self.end_process(io);

@@ -9,8 +9,8 @@ use tracing::{info, warn};
 use super::address::Address;
 use super::group::{Group, Settings};
 use super::info::Role;
-use super::instance::{Instance, Kind, Moving};
-use super::link::{Asked, Owner};
+use super::instance::{Instance, Kind, Reconf};
+use super::link::{Pending, Owner};
 use super::planned::{ABANDONED_MS, HandOver, Request};
 use super::restart::Restart;
 use super::{Action, Level, Sentinel};
@@ -40,7 +40,7 @@ impl Stage {
 
 /// Timestamps and vote counts of a failover, for the log and INFO.
 #[derive(Clone, Debug, Default)]
-pub struct Course {
+pub struct Timeline {
     pub epoch: u64,
     pub silent_ms: u64,
     pub votes: usize,
@@ -75,9 +75,9 @@ pub struct Failover {
     /// Scheduled start of the next failover, while the primary is down.
     pub start_ms: Option<u64>,
     /// Consecutive elections without a winner.
-    splits: u32,
+    split_votes: u32,
     logged_ms: Option<u64>,
-    pub course: Course,
+    pub timeline: Timeline,
 }
 
 impl Failover {
@@ -112,7 +112,7 @@ const REDIS_PERIODS_IN_STEP: u64 = 3;
 const REDIS_SAFE_DOWN_AFTER_MS: u64 = 1500;
 
 impl Sentinel {
-    pub(super) fn tend_failover(&mut self, group: &mut Group) {
+    pub(super) fn advance_failover(&mut self, group: &mut Group) {
         if group.failover.stage.is_none() {
             self.start_when_due(group);
         }
@@ -142,16 +142,16 @@ impl Sentinel {
     fn start_when_due(&mut self, group: &mut Group) {
         if group.agreed_down_since.is_none() {
             group.failover.start_ms = None;
-            group.failover.splits = 0;
+            group.failover.split_votes = 0;
             return;
         }
-        if self.leaves_it_to_another(group) {
+        if self.has_recent_attempt(group) {
             return;
         }
         let start_ms = match group.failover.start_ms {
             Some(start_ms) => start_ms,
             None => {
-                let start_ms = self.clock.now_ms + self.delay(group);
+                let start_ms = self.clock.now_ms + self.start_delay_ms(group);
                 group.failover.start_ms = Some(start_ms);
                 start_ms
             }
@@ -162,7 +162,7 @@ impl Sentinel {
     }
 
     /// Returns whether a recent failover attempt, by any Sentinel, may still be in progress.
-    fn leaves_it_to_another(&mut self, group: &mut Group) -> bool {
+    fn has_recent_attempt(&mut self, group: &mut Group) -> bool {
         let Some(attempted_ms) = group.failover.attempted_ms else { return false };
         let other = group.vote.as_ref().filter(|vote| **vote != self.identity.id);
         let refuses = |leader: &Instance| self.links.get(&leader.link).is_some_and(|link| link.refused_since.is_some());
@@ -186,12 +186,12 @@ impl Sentinel {
 
     /// Returns a random start delay, scaled so that one Sentinel is likely to lead the others by the duration of a
     /// vote.
-    fn delay(&mut self, group: &Group) -> u64 {
+    fn start_delay_ms(&mut self, group: &Group) -> u64 {
         let links = group.sentinels.values().filter_map(|sentinel| self.links.get(&sentinel.link));
         let round_trip_ms = links.map(|link| link.round_trip_ms).max().unwrap_or(0);
         let span_ms = (self.save_ms.max(VOTE_MS) + 2 * round_trip_ms) * group.sentinels.len() as u64;
-        let span_ms = (span_ms << group.failover.splits.min(5)).min(MAX_DELAY_MS);
-        self.dice.below(span_ms as usize + 1) as u64
+        let span_ms = (span_ms << group.failover.split_votes.min(5)).min(MAX_DELAY_MS);
+        self.rng.below(span_ms as usize + 1) as u64
     }
 
     pub(super) fn start_failover(&mut self, group: &mut Group) {
@@ -203,15 +203,15 @@ impl Sentinel {
         failover.epoch = self.epoch;
         failover.attempted_ms = Some(now_ms);
         failover.start_ms = None;
-        failover.course = Course {
+        failover.timeline = Timeline {
             epoch: self.epoch,
             silent_ms: silent.map_or(0, |since| now_ms - since),
             started_ms: now_ms,
-            ..Course::default()
+            ..Timeline::default()
         };
         self.enter(group, Stage::WaitStart);
         self.event(Level::Warning, "+new-epoch", Some(&group.settings), self.epoch.to_string());
-        self.tell(Level::Warning, "+try-failover", group, &group.primary, "");
+        self.instance_event(Level::Warning, "+try-failover", group, &group.primary, "");
         let (epoch, id) = (self.epoch, self.identity.id.clone());
         self.vote(group, epoch, &id);
         for sentinel in group.sentinels.values_mut() {
@@ -223,7 +223,7 @@ impl Sentinel {
     /// Withdraws from the election, because a Sentinel cannot lead unless its own vote is on disk.
     pub(super) fn leave_election(&mut self, group: &mut Group) {
         if group.failover.stage == Some(Stage::WaitStart) {
-            self.tell(Level::Warning, "-failover-abort-not-elected", group, &group.primary, "");
+            self.instance_event(Level::Warning, "-failover-abort-not-elected", group, &group.primary, "");
             self.abort(group);
             group.failover.attempted_ms = None;
             group.failover.start_ms = Some(self.clock.now_ms + UNSAVED_PAUSE_MS);
@@ -235,17 +235,17 @@ impl Sentinel {
             return;
         }
         let (count, epoch) = (self.count_votes(group), group.failover.epoch);
-        group.failover.course.votes = count.own;
-        group.failover.course.voters = group.sentinels.len() + 1;
+        group.failover.timeline.votes = count.own;
+        group.failover.timeline.voters = group.sentinels.len() + 1;
         let has_own_vote = group.vote_epoch == group.failover.epoch;
         let is_elected = count.own >= count.needed && has_own_vote;
-        if is_elected || (group.failover.needs_no_votes() && self.goes_on_alone(group, &count)) {
-            self.tell(Level::Warning, "+elected-leader", group, &group.primary, "");
+        if is_elected || (group.failover.needs_no_votes() && self.proceeds_without_votes(group, &count)) {
+            self.instance_event(Level::Warning, "+elected-leader", group, &group.primary, "");
             if self.crashes.after_election {
                 return self.crash();
             }
-            group.failover.course.elected_ms = self.clock.now_ms;
-            group.failover.splits = 0;
+            group.failover.timeline.elected_ms = self.clock.now_ms;
+            group.failover.split_votes = 0;
             return self.begin_selection(group);
         }
         if group.failover.epoch != epoch {
@@ -255,13 +255,13 @@ impl Sentinel {
         let is_overtaken = has_own_vote && self.epoch > group.failover.epoch;
         let timeout_ms = if is_overtaken { MAX_DELAY_MS } else { self.periods.election_timeout_ms };
         let timeout_ms = timeout_ms.min(group.settings.failover_timeout_ms);
-        let is_split = count.open == 0 && count.given >= count.needed;
+        let is_split = count.outstanding == 0 && count.given >= count.needed;
         if is_split || self.clock.is_due(group.failover.stage_since + timeout_ms) {
-            self.tell(Level::Warning, "-failover-abort-not-elected", group, &group.primary, "");
+            self.instance_event(Level::Warning, "-failover-abort-not-elected", group, &group.primary, "");
             self.abort(group);
             if (is_split || is_overtaken) && count.best_other < count.needed {
                 // No winner: retry with a longer random delay.
-                group.failover.splits += 1;
+                group.failover.split_votes += 1;
                 group.failover.attempted_ms = None;
             }
         }
@@ -269,10 +269,10 @@ impl Sentinel {
 
     pub(super) fn begin_selection(&mut self, group: &mut Group) {
         self.enter(group, Stage::SelectReplica);
-        self.tell(Level::Warning, "+failover-state-select-slave", group, &group.primary, "");
-        group.failover.infos_before = self.infos_asked;
+        self.instance_event(Level::Warning, "+failover-state-select-slave", group, &group.primary, "");
+        group.failover.infos_before = self.infos_requested;
         let Group { settings, primary, replicas, .. } = group;
-        std::iter::once(primary).chain(replicas.values_mut()).for_each(|node| self.ask_info(settings, node));
+        std::iter::once(primary).chain(replicas.values_mut()).for_each(|node| self.request_info(settings, node));
     }
 
     // Promotion
@@ -280,9 +280,9 @@ impl Sentinel {
     fn promote(&mut self, group: &mut Group) {
         let Some(promoted) = group.promoted() else { return self.abort(group) };
         if self.are_redis_sentinels_ready(group) && self.send_replica_of(&group.settings, promoted, None) {
-            self.tell(Level::Notice, "+failover-state-wait-promotion", group, promoted, "");
+            self.instance_event(Level::Notice, "+failover-state-wait-promotion", group, promoted, "");
             self.enter(group, Stage::WaitPromotion);
-            self.ask_promoted(group);
+            self.request_promoted_info(group);
         } else {
             self.await_promotion(group);
         }
@@ -308,10 +308,10 @@ impl Sentinel {
             || self.clock.is_due(self.clock.now_ms + wait_ms)
     }
 
-    pub(super) fn ask_promoted(&mut self, group: &mut Group) {
+    pub(super) fn request_promoted_info(&mut self, group: &mut Group) {
         let Group { settings, replicas, failover, .. } = group;
         if let Some(promoted) = failover.promoted.as_ref().and_then(|name| replicas.get_mut(name)) {
-            self.ask_info(settings, promoted);
+            self.request_info(settings, promoted);
         }
     }
 
@@ -322,7 +322,7 @@ impl Sentinel {
             if self.clock.is_due(group.failover.stage_since + timeout_ms + ABANDONED_MS) {
                 return self.give_up_promotion(group);
             }
-            return self.tend_hand_over(group, step);
+            return self.advance_hand_over(group, step);
         }
         let is_lost = |node: &Instance| {
             node.down_since.is_some() || node.restart == Restart::Loading || group.has_chosen_lost_data(node)
@@ -337,7 +337,7 @@ impl Sentinel {
     }
 
     pub(super) fn give_up_promotion(&mut self, group: &mut Group) {
-        self.tell(Level::Warning, "-failover-abort-slave-timeout", group, &group.primary, "");
+        self.instance_event(Level::Warning, "-failover-abort-slave-timeout", group, &group.primary, "");
         self.abort(group);
     }
 
@@ -345,18 +345,18 @@ impl Sentinel {
     pub(super) fn promoted(&mut self, group: &mut Group) {
         let now_ms = self.clock.now_ms;
         group.config_epoch = group.failover.epoch;
-        group.failover.course.promoted_ms = now_ms;
+        group.failover.timeline.promoted_ms = now_ms;
         self.enter(group, Stage::ReconfigureReplicas);
         self.unsaved = true;
         let Some(promoted) = group.promoted() else { return };
-        self.tell(Level::Warning, "+promoted-slave", group, promoted, "");
+        self.instance_event(Level::Warning, "+promoted-slave", group, promoted, "");
         if self.crashes.after_promotion {
             return self.crash();
         }
-        self.tell(Level::Warning, "+failover-state-reconf-slaves", group, &group.primary, "");
+        self.instance_event(Level::Warning, "+failover-state-reconf-slaves", group, &group.primary, "");
         if matches!(group.failover.hand_over, Some(HandOver::Delegated | HandOver::Aborting)) {
             // Its configuration file still describes a replica.
-            self.ask(promoted.link, &[group.settings.word("CONFIG"), "REWRITE"], Asked::Nothing);
+            self.request(promoted.link, &[group.settings.command_name("CONFIG"), "REWRITE"], Pending::Ignored);
         }
         let (from, to) = (group.primary.address.clone(), promoted.address.clone());
         self.reconfigure_clients(group, "leader", &from, &to);
@@ -374,69 +374,69 @@ impl Sentinel {
         let (target, is_down) = (promoted.address.clone(), promoted.down_since.is_some());
         let (may_be_copied, is_empty) = (self.may_be_copied(promoted), promoted.has_restarted_empty());
         let now_ms = self.clock.now_ms;
-        let moves = |replica: &Instance| matches!(replica.moving, Moving::Sent { .. } | Moving::Synchronising);
+        let moves = |replica: &Instance| matches!(replica.reconf, Reconf::Sent { .. } | Reconf::Synchronising);
         let mut moving = group.replicas.values().filter(|replica| moves(replica)).count();
         for name in group.replicas.keys().cloned().collect::<Vec<_>>() {
             let Some(replica) = group.replicas.get_mut(&name).filter(|replica| !replica.is_promoted) else { continue };
-            if let Moving::Sent { at_ms } = replica.moving
+            if let Reconf::Sent { at_ms } = replica.reconf
                 && self.clock.is_due(at_ms + self.periods.replica_reconf_timeout_ms)
             {
-                replica.moving = Moving::Done;
-                self.tell(Level::Notice, "-slave-reconf-sent-timeout", group, &group.replicas[&name], "");
+                replica.reconf = Reconf::Done;
+                self.instance_event(Level::Notice, "-slave-reconf-sent-timeout", group, &group.replicas[&name], "");
                 moving -= 1;
                 continue;
             }
-            if replica.moving == Moving::No
+            if replica.reconf == Reconf::No
                 && may_be_copied
                 && moving < group.settings.parallel_syncs as usize
                 && self.send_replica_of(&group.settings, &group.replicas[&name], Some(&target))
             {
                 moving += 1;
                 if let Some(replica) = group.replicas.get_mut(&name) {
-                    replica.moving = Moving::Sent { at_ms: now_ms };
+                    replica.reconf = Reconf::Sent { at_ms: now_ms };
                 }
-                self.tell(Level::Notice, "+slave-reconf-sent", group, &group.replicas[&name], "");
+                self.instance_event(Level::Notice, "+slave-reconf-sent", group, &group.replicas[&name], "");
             }
         }
         let is_late = self.clock.is_due(group.failover.stage_since + group.settings.failover_timeout_ms);
         let names = &self.names;
         let is_done = |replica: &Instance| {
             // One node may be known by two names.
-            replica.moving == Moving::Done || replica.down_since.is_some() || names.same(&replica.address, &target)
+            replica.reconf == Reconf::Done || replica.down_since.is_some() || names.same(&replica.address, &target)
         };
         // If the new primary is down, this failover waits for its timeout and then makes way for the next one.
         if !(is_late || is_empty || !is_down && group.replicas.values().all(is_done)) {
             return;
         }
         if is_late {
-            self.tell(Level::Warning, "+failover-end-for-timeout", group, &group.primary, "");
+            self.instance_event(Level::Warning, "+failover-end-for-timeout", group, &group.primary, "");
             if may_be_copied {
-                self.tell_the_rest(group, &target);
+                self.reconfigure_remaining(group, &target);
             }
         }
-        self.tell(Level::Warning, "+failover-end", group, &group.primary, "");
-        self.log_course(group);
+        self.instance_event(Level::Warning, "+failover-end", group, &group.primary, "");
+        self.log_timeline(group);
         self.switch_primary(group, &target);
     }
 
     /// Sends REPLICAOF, best effort, to all replicas that have not been sent it yet.
-    fn tell_the_rest(&mut self, group: &mut Group, target: &Address) {
+    fn reconfigure_remaining(&mut self, group: &mut Group, target: &Address) {
         for name in group.replicas.keys().cloned().collect::<Vec<_>>() {
             let replica = &group.replicas[&name];
-            let is_sent = replica.is_promoted || replica.moving != Moving::No;
+            let is_sent = replica.is_promoted || replica.reconf != Reconf::No;
             if !is_sent && self.send_replica_of(&group.settings, replica, Some(target)) {
-                self.tell(Level::Notice, "+slave-reconf-sent-be", group, &group.replicas[&name], "");
+                self.instance_event(Level::Notice, "+slave-reconf-sent-be", group, &group.replicas[&name], "");
             }
         }
     }
 
-    fn log_course(&mut self, group: &mut Group) {
+    fn log_timeline(&mut self, group: &mut Group) {
         let now_ms = self.clock.now_ms;
-        let primary = group.promoted().map(|promoted| self.names.place(&promoted.address)).unwrap_or_default();
-        let course = &mut group.failover.course;
+        let primary = group.promoted().map(|promoted| self.names.host_port(&promoted.address)).unwrap_or_default();
+        let course = &mut group.failover.timeline;
         course.ended_ms = now_ms;
         course.primary = primary;
-        let Course { epoch, silent_ms, votes, voters, started_ms, elected_ms, selected_ms, promoted_ms, .. } = *course;
+        let Timeline { epoch, silent_ms, votes, voters, started_ms, elected_ms, selected_ms, promoted_ms, .. } = *course;
         info!(
             "Failover of {} to {}: the old primary was silent for {silent_ms} ms; epoch {epoch}, {votes} of {voters} votes after {} ms, \
              a replica chosen after {} ms, promoted after {} ms, the others reconfigured after {} ms",
@@ -477,26 +477,26 @@ impl Sentinel {
         }
         let link = node.link;
         let (host, port) = match target {
-            Some(target) => (self.names.shown(target), target.port.to_string()),
+            Some(target) => (self.names.announced_host(target), target.port.to_string()),
             None => ("NO".to_owned(), "ONE".to_owned()),
         };
-        let client = settings.word("CLIENT");
+        let client = settings.command_name("CLIENT");
         if node.report.is_failing_over {
             // The node refuses role changes until its FAILOVER ends. Kill its clients first, so that their paused
             // writes do not run after the abort.
-            self.ask(link, &[client, "KILL", "TYPE", "normal"], Asked::Nothing);
-            self.ask(link, &[settings.word("FAILOVER"), "ABORT"], Asked::Nothing);
+            self.request(link, &[client, "KILL", "TYPE", "normal"], Pending::Ignored);
+            self.request(link, &[settings.command_name("FAILOVER"), "ABORT"], Pending::Ignored);
         }
         let commands: [&[&str]; 6] = [
-            &[settings.word("MULTI")],
-            &[settings.word("SLAVEOF"), &host, &port],
+            &[settings.command_name("MULTI")],
+            &[settings.command_name("SLAVEOF"), &host, &port],
             &[client, "KILL", "TYPE", "normal"],
             &[client, "KILL", "TYPE", "pubsub"],
             // Last: Basalt serves clients during the fsync, and those that already know the new roles may stay.
-            &[settings.word("CONFIG"), "REWRITE"],
-            &[settings.word("EXEC")],
+            &[settings.command_name("CONFIG"), "REWRITE"],
+            &[settings.command_name("EXEC")],
         ];
-        commands.iter().all(|words| self.ask(link, words, Asked::Nothing))
+        commands.iter().all(|words| self.request(link, words, Pending::Ignored))
     }
 
     /// Records `address` as the group's primary. The old primary becomes a replica, now or when it returns.
@@ -504,20 +504,20 @@ impl Sentinel {
         let now_ms = self.clock.now_ms;
         // A later configuration may supersede a failover in progress and keep the old primary.
         let stays = self.names.same(&group.primary.address, address);
-        let old = if stays { &group.current().address } else { &group.primary.address };
+        let old = if stays { &group.current_primary().address } else { &group.primary.address };
         let message = format!(
             "{} {} {} {} {}",
             group.name,
-            self.names.shown(old),
+            self.names.announced_host(old),
             old.port,
-            self.names.shown(address),
+            self.names.announced_host(address),
             address.port
         );
         self.event(Level::Warning, "+switch-master", Some(&group.settings), message);
         self.replace_primary(group, address);
         // The promotion has started a new replication history.
-        self.ask_info(&group.settings, &mut group.primary);
-        group.failover = Failover { course: std::mem::take(&mut group.failover.course), ..Failover::default() };
+        self.request_info(&group.settings, &mut group.primary);
+        group.failover = Failover { timeline: std::mem::take(&mut group.failover.timeline), ..Failover::default() };
         group.agreed_down_since = None;
         group.vote = None;
         for sentinel in group.sentinels.values_mut() {
@@ -525,14 +525,14 @@ impl Sentinel {
         }
         for replica in group.replicas.values_mut() {
             let name = replica.name.clone();
-            replica.becomes(Kind::Replica, name);
+            replica.reset_as(Kind::Replica, name);
             replica.follows_since = now_ms;
             // The next failover may promote the old primary again, so the time spent in its earlier role must not
             // count.
             replica.role_since = now_ms;
         }
         for replica in group.replicas.values() {
-            self.tell(Level::Notice, "+slave", group, replica, "");
+            self.instance_event(Level::Notice, "+slave", group, replica, "");
         }
         self.unsaved = true;
     }
@@ -550,12 +550,12 @@ impl Sentinel {
                 Instance::new(Kind::Primary, String::new(), address.clone(), link, self.clock.now_ms)
             }
         };
-        primary.becomes(Kind::Primary, group.name.clone());
+        primary.reset_as(Kind::Primary, group.name.clone());
         primary.role = Role::Primary;
         primary.role_since = self.clock.now_ms;
         let mut old = std::mem::replace(&mut group.primary, primary);
-        let name = self.names.place(&old.address);
-        old.becomes(Kind::Replica, name.clone());
+        let name = self.names.host_port(&old.address);
+        old.reset_as(Kind::Replica, name.clone());
         if let Some(link) = self.links.get_mut(&group.primary.link) {
             link.owner = Owner::Primary { group: group.name.clone() };
             // The leader has just reached the node. An earlier outage whose end this Sentinel has not seen yet must not
@@ -569,16 +569,16 @@ impl Sentinel {
         }
         // The old primary may also be listed as a replica, under a name that was resolved later.
         if let Some(twin) = group.replicas.insert(name, old) {
-            self.leave_link(twin.link);
+            self.release_link(twin.link);
         }
     }
 
     /// Queues the `client-reconfig-script` for a change of primary.
     pub(super) fn reconfigure_clients(&mut self, group: &Group, role: &str, from: &Address, to: &Address) {
         let Some(script) = &group.settings.client_reconfig_script else { return };
-        let words = [&group.name, role, "start", &self.names.shown(from), &from.port.to_string()];
+        let words = [&group.name, role, "start", &self.names.announced_host(from), &from.port.to_string()];
         let mut words: Vec<String> = std::iter::once(script.as_str()).chain(words).map(str::to_owned).collect();
-        words.extend([self.names.shown(to), to.port.to_string()]);
+        words.extend([self.names.announced_host(to), to.port.to_string()]);
         self.scripts.add(words);
     }
 }

@@ -27,7 +27,7 @@ pub struct Settings {
 
 impl Settings {
     /// Returns the name of `command` on the group's nodes, after `rename-command`.
-    pub fn word<'a>(&'a self, command: &'a str) -> &'a str {
+    pub fn command_name<'a>(&'a self, command: &'a str) -> &'a str {
         self.renamed.get(command).map_or(command, String::as_str)
     }
 }
@@ -81,7 +81,7 @@ impl Group {
     }
 
     /// Returns the node to use as the primary. During a failover this is the chosen replica, once it has been promoted.
-    pub fn current(&self) -> &Instance {
+    pub fn current_primary(&self) -> &Instance {
         self.promoted().filter(|_| self.failover.has_promoted()).unwrap_or(&self.primary)
     }
 }

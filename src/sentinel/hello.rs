@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_redis_sends() {
+    fn a_redis_hello_is_parsed() {
         let text = "127.0.0.1,26379,00000000000000000000000000000000000000aa,5,mymaster,127.0.0.1,6379,4";
         let hello = Hello::parse(text).expect("a valid hello");
         assert_eq!((hello.epoch, hello.config_epoch, hello.group.as_str()), (5, 4, "mymaster"));
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_none() {
+    fn a_malformed_hello_is_rejected() {
         let whole = "127.0.0.1,26379,aa,5,mymaster,127.0.0.1,6379,4";
         for cut in 0..whole.len() - 1 {
             let hello = Hello::parse(&whole[..cut]);

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_branch_contains_what_came_before_it() {
+    fn a_branch_contains_its_parent_up_to_the_branch_point() {
         let promoted = history("b", 500, Some(("a", 100)));
         assert!(promoted.contains(&history("a", 100, None)));
         assert!(!promoted.contains(&history("a", 101, None)));

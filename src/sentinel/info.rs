@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_tells_how_far_it_is() {
+    fn a_replica_reports_its_offset() {
         let text = "role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6379\r\nmaster_link_status:down\r\n\
                     master_link_down_since_seconds:7\r\nslave_repl_offset:4711\r\nslave_priority:50\r\nreplica_announced:0\r\n";
         let report = Report::parse(text);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_no_report() {
+    fn malformed_info_yields_an_empty_report() {
         for text in ["", "role", "slave0:", "run_id:\u{e9}\r\nslave0:ip=,port=x", "master_port:99999999999\nrole:king"]
         {
             let report = Report::parse(text);

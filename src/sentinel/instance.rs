@@ -26,7 +26,7 @@ impl Kind {
 
 /// A replica's progress in switching to a new primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Moving {
+pub enum Reconf {
     #[default]
     No,
     Sent {
@@ -40,7 +40,7 @@ pub enum Moving {
 #[derive(Clone, Debug, Default)]
 pub struct Opinion {
     pub is_down: bool,
-    pub said_ms: u64,
+    pub replied_ms: u64,
     /// When the last request was sent. Its reply may still be in flight.
     pub asked_ms: Option<u64>,
     /// The Sentinel that received its vote in `leader_epoch`.
@@ -59,7 +59,7 @@ pub struct Instance {
     /// When the instance was last marked down.
     pub last_down_ms: Option<u64>,
     /// When the instance was last sent a hello message.
-    pub told_ms: Option<u64>,
+    pub hello_sent_ms: Option<u64>,
 
     // Nodes only
     /// When INFO was last requested. `info_ms` is when it was last received.
@@ -79,12 +79,12 @@ pub struct Instance {
     /// When the node last changed its role or its primary.
     pub follows_since: u64,
     /// For a misconfigured node: when to check it again, and reconfigure it unless another Sentinel has done so.
-    pub put_right_ms: Option<u64>,
+    pub recheck_ms: Option<u64>,
     /// When a restart of the process was detected.
     pub rebooted_ms: Option<u64>,
     /// The node has been chosen for promotion, and may already be the primary.
     pub is_promoted: bool,
-    pub moving: Moving,
+    pub reconf: Reconf,
 
     // Sentinels only
     pub hello_ms: u64,
@@ -101,7 +101,7 @@ impl Instance {
             link,
             down_since: None,
             last_down_ms: None,
-            told_ms: None,
+            hello_sent_ms: None,
             info_asked_ms: None,
             info_ms: None,
             info: String::new(),
@@ -113,12 +113,12 @@ impl Instance {
             role: if kind == Kind::Replica { Role::Replica } else { Role::Primary },
             role_since: now_ms,
             follows_since: now_ms,
-            put_right_ms: None,
+            recheck_ms: None,
             rebooted_ms: None,
             is_promoted: false,
-            moving: Moving::No,
+            reconf: Reconf::No,
             hello_ms: now_ms,
-            opinion: Opinion { said_ms: now_ms, ..Opinion::default() },
+            opinion: Opinion { replied_ms: now_ms, ..Opinion::default() },
         }
     }
 
@@ -128,15 +128,15 @@ impl Instance {
     }
 
     /// Gives the node a new role and name in its group, and resets the state of its previous role.
-    pub fn becomes(&mut self, kind: Kind, name: String) {
+    pub fn reset_as(&mut self, kind: Kind, name: String) {
         self.kind = kind;
         self.name = name;
         self.is_promoted = false;
-        self.moving = Moving::No;
+        self.reconf = Reconf::No;
         self.down_since = None;
         self.last_down_ms = None;
-        self.told_ms = None;
+        self.hello_sent_ms = None;
         self.rebooted_ms = None;
-        self.put_right_ms = None;
+        self.recheck_ms = None;
     }
 }

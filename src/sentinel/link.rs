@@ -31,9 +31,9 @@ pub enum State {
 
 /// A request that is awaiting its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum Pending {
     /// The reply is ignored. Later reports show whether the command worked.
-    Nothing,
+    Ignored,
     Ping,
     Info {
         number: u64,
@@ -73,7 +73,7 @@ pub enum Owner {
 }
 
 /// Maximum pending requests on a link, per group that uses it. Beyond this, periodic requests are skipped.
-const MAX_ASKED: usize = 100;
+const MAX_PENDING: usize = 100;
 
 pub struct Link {
     pub owner: Owner,
@@ -82,7 +82,7 @@ pub struct Link {
     pub users: usize,
     pub commands: State,
     pub hellos: State,
-    pub asked: VecDeque<Asked>,
+    pub pending: VecDeque<Pending>,
     /// The local address of the connection, at which others can reach this Sentinel.
     pub own_ip: Option<String>,
     /// Since when a valid reply is outstanding: the first ping without one, or the loss of the connection.
@@ -96,9 +96,9 @@ pub struct Link {
     /// Round-trip time of the last ping.
     pub round_trip_ms: u64,
     /// Time of the last hello message from any Sentinel.
-    pub heard_ms: u64,
+    pub last_hello_ms: u64,
     /// Handshake replies still expected before hello messages can arrive. The last is the reply to SUBSCRIBE.
-    pub greetings: usize,
+    pub handshake_replies: usize,
     /// Time of the next connection attempt. `failures` counts consecutive attempts that failed or got no reply.
     pub retry_ms: u64,
     pub failures: u32,
@@ -126,7 +126,7 @@ impl Link {
             users: 1,
             commands: State::Down,
             hellos: State::Down,
-            asked: VecDeque::new(),
+            pending: VecDeque::new(),
             own_ip: None,
             // An instance that never connects counts as silent from the start.
             silent_since: Some(now_ms),
@@ -135,8 +135,8 @@ impl Link {
             answered_ms: now_ms,
             good_ms: now_ms,
             round_trip_ms: 0,
-            heard_ms: now_ms,
-            greetings: 0,
+            last_hello_ms: now_ms,
+            handshake_replies: 0,
             retry_ms: now_ms,
             failures: 0,
             uses_last_address: false,
@@ -177,6 +177,6 @@ impl Link {
 
     /// Returns whether the link is up and has room for a non-urgent request.
     pub fn has_room(&self) -> bool {
-        self.is_up() && self.asked.len() < MAX_ASKED * self.users
+        self.is_up() && self.pending.len() < MAX_PENDING * self.users
     }
 }

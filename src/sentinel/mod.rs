@@ -43,14 +43,14 @@ use std::net::IpAddr;
 use tracing::{debug, info, warn};
 
 use crate::config::LogLevel;
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 use crate::resp::write_command;
 use crate::types::byte_text;
 use address::{Address, Names};
 use group::{Group, Settings};
 use instance::{Instance, Kind};
-use link::{Asked, Line, Link, LinkId, Owner};
-use news::News;
+use link::{Pending, Line, Link, LinkId, Owner};
+use news::Change;
 use periods::Periods;
 use scripts::Scripts;
 
@@ -157,7 +157,7 @@ impl Clock {
 
     /// Returns whether a periodic task is due, and schedules its next wake-up. A task may run up to an eighth of its
     /// period early, so that most tasks share a wake-up.
-    fn comes_round(&mut self, last_ms: u64, period_ms: u64) -> bool {
+    fn is_period_due(&mut self, last_ms: u64, period_ms: u64) -> bool {
         if self.now_ms + period_ms / 8 < last_ms + period_ms {
             return self.is_due(last_ms + period_ms);
         }
@@ -168,7 +168,7 @@ impl Clock {
 }
 
 /// Maximum time between wake-ups.
-const MAX_REST_MS: u64 = 1000;
+const MAX_SLEEP_MS: u64 = 1000;
 
 /// This Sentinel's ID, announced address and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -200,7 +200,7 @@ pub struct Sentinel {
     links: BTreeMap<LinkId, Link>,
     next_link: LinkId,
     /// How many INFO commands were sent. Their numbers show whether a report is later than a step of a failover.
-    infos_asked: u64,
+    infos_requested: u64,
     clock: Clock,
     /// Start of tilt mode. Time has jumped, so timeouts cannot be trusted.
     tilt_since: Option<u64>,
@@ -211,7 +211,7 @@ pub struct Sentinel {
     deny_scripts_reconfig: bool,
     crashes: Crashes,
     pub log_level: LogLevel,
-    dice: Dice,
+    rng: Rng,
     /// The persistent state has changed since it was last saved.
     unsaved: bool,
     /// When to retry after a failed save.
@@ -230,7 +230,7 @@ impl Sentinel {
             groups: BTreeMap::new(),
             links: BTreeMap::new(),
             next_link: 0,
-            infos_asked: 0,
+            infos_requested: 0,
             clock: Clock { now_ms, wake_ms: now_ms },
             tilt_since: None,
             tilts: 0,
@@ -239,7 +239,7 @@ impl Sentinel {
             deny_scripts_reconfig: true,
             crashes: Crashes::default(),
             log_level: LogLevel::Notice,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             unsaved: false,
             save_again_ms: None,
             save_ms: 0,
@@ -300,21 +300,21 @@ impl Sentinel {
             Event::Connected { link, line, own_ip, peer_ip } => self.connected(link, line, own_ip, peer_ip),
             Event::Lost { link, line, refused } => self.lost(link, line, refused),
             Event::Replied { link, line, reply } => {
-                if self.replied(link, line, reply) == News::None {
+                if self.replied(link, line, reply) == Change::None {
                     return;
                 }
             }
             Event::Resolved { name, ip } => self.names.learn(name, ip),
             Event::ScriptEnded { job, code, signal } => self.script_ended(job, code, signal),
             // Every task that is still waiting schedules its wake-up again below.
-            Event::Woken => self.clock.wake_ms = now_ms + MAX_REST_MS,
+            Event::Woken => self.clock.wake_ms = now_ms + MAX_SLEEP_MS,
         }
         match owner {
             Some(Owner::Primary { group } | Owner::Replica { group, .. }) => {
-                self.with_group(&group, Sentinel::tend_group);
-                self.tend_scripts();
+                self.with_group(&group, Sentinel::monitor_group);
+                self.schedule_scripts();
             }
-            Some(Owner::Sentinel { .. }) | None => self.tend(),
+            Some(Owner::Sentinel { .. }) | None => self.run_due_work(),
         }
     }
 
@@ -331,7 +331,7 @@ impl Sentinel {
     }
 
     /// Runs all work that the passage of time or the last event may have made due.
-    pub fn tend(&mut self) {
+    pub fn run_due_work(&mut self) {
         self.unsaved |= self.save_again_ms.is_some_and(|at_ms| self.clock.is_due(at_ms));
         self.names.trim(self.links.values().map(|link| link.address.host.as_str()));
         if let Some(since) = self.tilt_since
@@ -341,9 +341,9 @@ impl Sentinel {
             self.event(Level::Warning, "-tilt", None, "#tilt mode exited".to_owned());
         }
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
-            self.with_group(&name, Sentinel::tend_group);
+            self.with_group(&name, Sentinel::monitor_group);
         }
-        self.tend_scripts();
+        self.schedule_scripts();
     }
 
     /// Calls `f` with mutable access to both a group and the rest of the state machine.
@@ -364,7 +364,7 @@ impl Sentinel {
     }
 
     /// Drops one group's reference to a link, and closes the link if that was the last one.
-    fn leave_link(&mut self, id: LinkId) {
+    fn release_link(&mut self, id: LinkId) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.users -= 1;
         if link.users == 0 {
@@ -385,16 +385,16 @@ impl Sentinel {
             return;
         }
         if line == Line::Commands {
-            link.asked.clear();
+            link.pending.clear();
             link.silent_since.get_or_insert(self.clock.now_ms);
         }
         self.actions.push(Action::Close { link: id, line });
     }
 
     /// Sends a command and queues `asked` to handle its reply. Returns whether the command was sent.
-    fn ask(&mut self, id: LinkId, words: &[&str], asked: Asked) -> bool {
+    fn request(&mut self, id: LinkId, words: &[&str], asked: Pending) -> bool {
         let Some(link) = self.links.get_mut(&id).filter(|link| link.is_up()) else { return false };
-        link.asked.push_back(asked);
+        link.pending.push_back(asked);
         self.actions.push(send(id, Line::Commands, words));
         true
     }
@@ -407,14 +407,14 @@ impl Sentinel {
             "{} {} {} {}",
             instance.kind.name(),
             instance.name,
-            self.names.shown(&instance.address),
+            self.names.announced_host(&instance.address),
             instance.address.port
         );
         if instance.kind == Kind::Primary {
             return own;
         }
         let Group { name, primary, .. } = group;
-        format!("{own} @ {name} {} {}", self.names.shown(&primary.address), primary.address.port)
+        format!("{own} @ {name} {} {}", self.names.announced_host(&primary.address), primary.address.port)
     }
 
     /// Logs and publishes an event. Warnings also go to the notification script.
@@ -433,7 +433,7 @@ impl Sentinel {
     }
 
     /// Logs and publishes an event about an instance of a group.
-    fn tell(&mut self, level: Level, channel: &'static str, group: &Group, instance: &Instance, more: &str) {
+    fn instance_event(&mut self, level: Level, channel: &'static str, group: &Group, instance: &Instance, more: &str) {
         let message = self.describe(group, instance) + more;
         self.event(level, channel, Some(&group.settings), message);
     }

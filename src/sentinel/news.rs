@@ -5,8 +5,8 @@ use super::failover::Stage;
 use super::group::Group;
 use super::hello::{CHANNEL, Hello};
 use super::info::{Report, Role};
-use super::instance::{Instance, Kind, Moving};
-use super::link::{Asked, Line, LinkId, Owner};
+use super::instance::{Instance, Kind, Reconf};
+use super::link::{Pending, Line, LinkId, Owner};
 use super::{Action, Level, Sentinel};
 use crate::resp::reply::Reply;
 use crate::types::byte_text;
@@ -26,45 +26,45 @@ const MAX_SENTINELS: usize = 100;
 
 /// Whether a reply may require further work. Most replies only confirm that an instance is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum Change {
     None,
     Some,
 }
 
 impl Sentinel {
-    pub(super) fn replied(&mut self, id: LinkId, line: Line, reply: &Reply) -> News {
+    pub(super) fn replied(&mut self, id: LinkId, line: Line, reply: &Reply) -> Change {
         let now_ms = self.clock.now_ms;
-        let Some(link) = self.links.get_mut(&id) else { return News::None };
+        let Some(link) = self.links.get_mut(&id) else { return Change::None };
         if line == Line::Hellos {
-            link.heard_ms = now_ms;
+            link.last_hello_ms = now_ms;
             let before = self.actions.len();
-            if link.greetings > 0 {
-                self.on_greeted(id, reply);
+            if link.handshake_replies > 0 {
+                self.on_handshake_reply(id, reply);
             } else {
                 self.on_message(reply);
             }
-            return if self.actions.len() > before { News::Some } else { News::None };
+            return if self.actions.len() > before { Change::Some } else { Change::None };
         }
-        let Some(asked) = link.asked.pop_front() else { return News::None };
+        let Some(asked) = link.pending.pop_front() else { return Change::None };
         let (owner, seemed_down) = (link.owner.clone(), link.seems_down);
         match asked {
-            Asked::Nothing | Asked::Hello { .. } => return News::None,
-            Asked::Ping => {
+            Pending::Ignored | Pending::Hello { .. } => return Change::None,
+            Pending::Ping => {
                 self.on_pong(id, &owner, reply);
                 if !seemed_down {
-                    return News::None;
+                    return Change::None;
                 }
             }
-            Asked::Info { number } => {
+            Pending::Info { number } => {
                 if let Reply::Bulk(text) = reply {
                     self.on_info(id, &owner, number, &String::from_utf8_lossy(text));
                 }
             }
-            Asked::Priority => self.on_priority(&owner, reply),
-            Asked::Opinion { group, sentinel } => {
+            Pending::Priority => self.on_priority(&owner, reply),
+            Pending::Opinion { group, sentinel } => {
                 self.with_group(&group, |machine, group| machine.on_opinion(group, &sentinel, reply));
             }
-            Asked::HandOver { group, epoch, step } => {
+            Pending::HandOver { group, epoch, step } => {
                 self.with_group(&group, |machine, group| {
                     if group.failover.epoch == epoch {
                         machine.on_hand_over(group, step, reply);
@@ -72,7 +72,7 @@ impl Sentinel {
                 });
             }
         }
-        News::Some
+        Change::Some
     }
 
     // Pings
@@ -97,7 +97,7 @@ impl Sentinel {
             self.with_group(group, |machine, group| {
                 let is_down = group.instances().any(|instance| instance.link == id && instance.down_since.is_some());
                 let command = if text.contains("FUNCTION KILL") { "FUNCTION" } else { "SCRIPT" };
-                if is_down && machine.ask(id, &[group.settings.word(command), "KILL"], Asked::Nothing) {
+                if is_down && machine.request(id, &[group.settings.command_name(command), "KILL"], Pending::Ignored) {
                     link_mut(machine, id).killed_script = true;
                 }
             });
@@ -110,7 +110,7 @@ impl Sentinel {
         match owner {
             Owner::Primary { group } => {
                 self.with_group(group, |machine, group| {
-                    let before = machine.take_info(group, None, number, text);
+                    let before = machine.store_info(group, None, number, text);
                     machine.find_replicas(group);
                     machine.note_role(group, None, before);
                 });
@@ -118,10 +118,10 @@ impl Sentinel {
             Owner::Replica { group, name } => {
                 self.with_group(group, |machine, group| {
                     if group.replicas.contains_key(name) {
-                        let before = machine.take_info(group, Some(name), number, text);
+                        let before = machine.store_info(group, Some(name), number, text);
                         machine.note_role(group, Some(name), before);
                         machine.note_refused_sync(group, name);
-                        machine.judge_replica(group, name);
+                        machine.check_replica(group, name);
                     }
                 });
             }
@@ -137,7 +137,7 @@ impl Sentinel {
     }
 
     /// Stores a node's INFO report. Returns the node's previous role if the role changed.
-    fn take_info(&mut self, group: &mut Group, name: Option<&str>, number: u64, text: &str) -> Option<Role> {
+    fn store_info(&mut self, group: &mut Group, name: Option<&str>, number: u64, text: &str) -> Option<Role> {
         let now_ms = self.clock.now_ms;
         let reboot_matters = group.settings.reboot_down_after_ms > 0;
         let report = Report::parse(text);
@@ -149,7 +149,7 @@ impl Sentinel {
         node.run_id = report.run_id.clone().or(node.run_id.take());
         if report.primary != node.report.primary {
             node.follows_since = now_ms;
-            node.put_right_ms = None;
+            node.recheck_ms = None;
         }
         let unknown = report.primary.as_ref().map(|primary| &primary.host).filter(|host| self.names.is_unknown(host));
         self.actions.extend(unknown.map(|name| Action::Resolve { name: name.clone() }));
@@ -158,7 +158,7 @@ impl Sentinel {
         if before != role {
             node.role_since = now_ms;
             node.follows_since = now_ms;
-            node.put_right_ms = None;
+            node.recheck_ms = None;
         }
         node.info = text.to_owned();
         node.info_ms = Some(now_ms);
@@ -171,7 +171,7 @@ impl Sentinel {
                 // The replicas may be about to copy a primary that has lost its data.
                 group.replicas.values_mut().for_each(|replica| replica.info_asked_ms = None);
             }
-            self.tell(Level::Notice, "+reboot", group, node_of(group, name), "");
+            self.instance_event(Level::Notice, "+reboot", group, node_of(group, name), "");
         }
         (before != role).then_some(before)
     }
@@ -184,20 +184,20 @@ impl Sentinel {
         let is_right = (node.kind == Kind::Primary) == (node.role == Role::Primary);
         let channel = if is_right { "+role-change" } else { "-role-change" };
         let more = format!(" new reported role is {}", node.role.name());
-        self.tell(Level::Debug, channel, group, node, &more);
+        self.instance_event(Level::Debug, channel, group, node, &more);
     }
 
     /// Adds the replicas that the primary's report lists.
     fn find_replicas(&mut self, group: &mut Group) {
         let named = group.primary.report.replicas.clone();
-        self.doubt_shared_addresses(group, &named);
-        self.forget_twins(group, &named);
+        self.recheck_shared_addresses(group, &named);
+        self.remove_duplicates(group, &named);
         for address in named {
             let is_known = group.replicas.values().any(|replica| self.names.same(&replica.address, &address));
             let is_new = !is_known && !self.names.same(&group.primary.address, &address);
-            if is_new && self.names.may_be(&address.host) && group.replicas.len() < MAX_REPLICAS {
+            if is_new && self.names.is_allowed(&address.host) && group.replicas.len() < MAX_REPLICAS {
                 let name = self.add_replica(group, address);
-                self.tell(Level::Notice, "+slave", group, &group.replicas[&name], "");
+                self.instance_event(Level::Notice, "+slave", group, &group.replicas[&name], "");
                 self.unsaved = true;
             }
         }
@@ -205,7 +205,7 @@ impl Sentinel {
 
     /// Resolves names again if two connected replicas appear to share an address, which suggests a stale DNS answer.
     /// The interval doubles each time, because lookups do not help if the replicas announce wrong names.
-    pub(super) fn doubt_shared_addresses(&mut self, group: &Group, named: &[Address]) {
+    pub(super) fn recheck_shared_addresses(&mut self, group: &Group, named: &[Address]) {
         let mut doubtful = Vec::new();
         for replica in group.replicas.values() {
             let Some(link) = self.links.get_mut(&replica.link) else { continue };
@@ -223,7 +223,7 @@ impl Sentinel {
 
     /// Removes duplicate entries for a process that is known under two addresses, because it moved or has several.
     /// Keeps the primary, or the entry that the primary lists.
-    fn forget_twins(&mut self, group: &mut Group, named: &[Address]) {
+    fn remove_duplicates(&mut self, group: &mut Group, named: &[Address]) {
         if group.failover.stage.is_some() {
             return;
         }
@@ -236,26 +236,26 @@ impl Sentinel {
         let twins: Vec<String> = group.replicas.values().filter(is_twin).map(|twin| twin.name.clone()).collect();
         for name in twins {
             let Some(twin) = group.replicas.remove(&name) else { continue };
-            self.tell(Level::Notice, "-dup-slave", group, &twin, "");
-            self.leave_link(twin.link);
+            self.instance_event(Level::Notice, "-dup-slave", group, &twin, "");
+            self.release_link(twin.link);
             self.unsaved = true;
         }
     }
 
     pub(super) fn add_replica(&mut self, group: &mut Group, address: Address) -> String {
-        let name = self.names.place(&address);
+        let name = self.names.host_port(&address);
         let link = self.new_link(Owner::Replica { group: group.name.clone(), name: name.clone() }, &address);
         let replica = Instance::new(Kind::Replica, name.clone(), address, link, self.clock.now_ms);
         // This replaces a replica whose host name used to resolve to this address. The primary lists that replica again
         // under its new address.
         if let Some(moved) = group.replicas.insert(name.clone(), replica) {
-            self.leave_link(moved.link);
+            self.release_link(moved.link);
         }
         name
     }
 
     /// Compares a replica's report with its expected configuration, and acts on any difference.
-    fn judge_replica(&mut self, group: &mut Group, name: &str) {
+    fn check_replica(&mut self, group: &mut Group, name: &str) {
         if self.tilt_since.is_some() {
             return;
         }
@@ -273,18 +273,18 @@ impl Sentinel {
                 let since = replica.role_since;
                 if group.primary.info_asked_ms.is_none_or(|asked_ms| asked_ms < since) {
                     let Group { settings, primary, .. } = &mut *group;
-                    self.ask_info(settings, primary);
+                    self.request_info(settings, primary);
                 }
                 let replica = &group.replicas[name];
                 // Leave it alone while the hello message of a Sentinel that promoted it may still be in flight.
                 let wait_ms = HELLO_PERIODS * self.periods.publish_ms;
-                if self.is_settled(group, replica, replica.role_since, wait_ms) && self.follow(group, name) {
-                    self.tell(Level::Notice, "+convert-to-slave", group, &group.replicas[name], "");
+                if self.is_settled(group, replica, replica.role_since, wait_ms) && self.point_at_primary(group, name) {
+                    self.instance_event(Level::Notice, "+convert-to-slave", group, &group.replicas[name], "");
                 }
             }
             Role::Replica => {
-                self.judge_move(group, name);
-                self.judge_primary_of(group, name);
+                self.track_reconf(group, name);
+                self.fix_wrong_primary(group, name);
             }
         }
     }
@@ -304,7 +304,7 @@ impl Sentinel {
     }
 
     /// Points a node at the primary, if the primary is healthy and it is this Sentinel's turn. Returns whether it did.
-    fn follow(&mut self, group: &mut Group, name: &str) -> bool {
+    fn point_at_primary(&mut self, group: &mut Group, name: &str) -> bool {
         let primary = &group.primary;
         // A report from the primary that predates the other node's role change may be outdated.
         let since = group.replicas[name].role_since;
@@ -334,38 +334,38 @@ impl Sentinel {
         let ahead = group.sentinels.values().filter(is_ahead).count() as u64;
         let voters = group.sentinels.len() as u64 + 1;
         let Some(replica) = group.replicas.get_mut(name) else { return false };
-        let is_turn = replica.put_right_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        let is_turn = replica.recheck_ms.is_some_and(|at_ms| at_ms <= now_ms);
         if is_turn {
-            replica.put_right_ms = Some(now_ms + voters * TURN_MS);
+            replica.recheck_ms = Some(now_ms + voters * TURN_MS);
         } else {
-            replica.put_right_ms.get_or_insert(now_ms + 1 + ahead * TURN_MS);
+            replica.recheck_ms.get_or_insert(now_ms + 1 + ahead * TURN_MS);
         }
         is_turn
     }
 
     /// Tracks the progress of a replica that was pointed at the new primary.
-    fn judge_move(&mut self, group: &mut Group, name: &str) {
+    fn track_reconf(&mut self, group: &mut Group, name: &str) {
         let Some(target) = group.promoted().map(|promoted| promoted.address.clone()) else { return };
         let Some(replica) = group.replicas.get_mut(name) else { return };
         let follows = replica.report.primary.as_ref().is_some_and(|primary| self.names.same(primary, &target));
-        if matches!(replica.moving, Moving::Sent { .. }) && follows {
-            replica.moving = Moving::Synchronising;
-            self.tell(Level::Notice, "+slave-reconf-inprog", group, &group.replicas[name], "");
+        if matches!(replica.reconf, Reconf::Sent { .. }) && follows {
+            replica.reconf = Reconf::Synchronising;
+            self.instance_event(Level::Notice, "+slave-reconf-inprog", group, &group.replicas[name], "");
         }
         let Some(replica) = group.replicas.get_mut(name) else { return };
-        if replica.moving == Moving::Synchronising && replica.report.link_up {
-            replica.moving = Moving::Done;
-            self.tell(Level::Notice, "+slave-reconf-done", group, &group.replicas[name], "");
+        if replica.reconf == Reconf::Synchronising && replica.report.link_up {
+            replica.reconf = Reconf::Done;
+            self.instance_event(Level::Notice, "+slave-reconf-done", group, &group.replicas[name], "");
         }
     }
 
     /// Reconfigures a replica that follows the wrong primary, for example because it missed a failover.
-    fn judge_primary_of(&mut self, group: &mut Group, name: &str) {
+    fn fix_wrong_primary(&mut self, group: &mut Group, name: &str) {
         let replica = &group.replicas[name];
         let wait_ms = group.settings.failover_timeout_ms;
         let follows = replica.report.primary.as_ref().is_some_and(|of| self.names.same(of, &group.primary.address));
-        if !follows && self.is_settled(group, replica, replica.follows_since, wait_ms) && self.follow(group, name) {
-            self.tell(Level::Notice, "+fix-slave-config", group, &group.replicas[name], "");
+        if !follows && self.is_settled(group, replica, replica.follows_since, wait_ms) && self.point_at_primary(group, name) {
+            self.instance_event(Level::Notice, "+fix-slave-config", group, &group.replicas[name], "");
         }
     }
 
@@ -373,11 +373,11 @@ impl Sentinel {
 
     /// Handles a handshake reply on the hello connection. Closes the connection if SUBSCRIBE fails, for example for
     /// lack of a password.
-    fn on_greeted(&mut self, id: LinkId, reply: &Reply) {
+    fn on_handshake_reply(&mut self, id: LinkId, reply: &Reply) {
         let retry_ms = self.clock.now_ms + self.periods.ping_ms;
         let link = link_mut(self, id);
-        link.greetings -= 1;
-        if link.greetings == 0 && matches!(reply, Reply::Error(_)) {
+        link.handshake_replies -= 1;
+        if link.handshake_replies == 0 && matches!(reply, Reply::Error(_)) {
             link.retry_ms = retry_ms;
             self.close(id, Line::Hellos);
         }
@@ -402,10 +402,10 @@ impl Sentinel {
             // twice.
             return self.forget_others_at(&hello.sentinel, &hello.run_id);
         }
-        if !self.names.may_be(&hello.primary.host) {
+        if !self.names.is_allowed(&hello.primary.host) {
             return;
         }
-        if !self.believes(hello.epoch.max(hello.config_epoch)) {
+        if !self.is_plausible_epoch(hello.epoch.max(hello.config_epoch)) {
             self.with_group(&hello.group, |machine, group| machine.catch_up(group));
             return;
         }
@@ -416,12 +416,12 @@ impl Sentinel {
         match is_known {
             None => return, // the group is not monitored here
             Some(true) => {}
-            Some(false) => self.meet(hello),
+            Some(false) => self.register_sentinel(hello),
         }
         self.with_group(&hello.group, |machine, group| {
             machine.learn_epoch(group, hello.epoch.max(hello.config_epoch));
             if hello.config_epoch > group.config_epoch {
-                machine.take_configuration(group, hello);
+                machine.adopt_configuration(group, hello);
             }
             if let Some(sentinel) = group.sentinels.get_mut(&hello.run_id) {
                 sentinel.hello_ms = machine.clock.now_ms;
@@ -430,7 +430,7 @@ impl Sentinel {
     }
 
     /// Registers a Sentinel that is new or has changed its address.
-    fn meet(&mut self, hello: &Hello) {
+    fn register_sentinel(&mut self, hello: &Hello) {
         let (id, address) = (&hello.run_id, &hello.sentinel);
         self.forget_others_at(address, id);
         let moved = self.groups.get(&hello.group).is_some_and(|group| group.sentinels.contains_key(id));
@@ -443,7 +443,7 @@ impl Sentinel {
         let link = self.sentinel_link(id, address);
         self.with_group(&hello.group, |machine, group| {
             machine.add_sentinel(group, id, address, link);
-            machine.tell(Level::Notice, "+sentinel", group, &group.sentinels[id], "");
+            machine.instance_event(Level::Notice, "+sentinel", group, &group.sentinels[id], "");
         });
         self.unsaved = true;
     }
@@ -458,8 +458,8 @@ impl Sentinel {
         for (name, gone) in all {
             self.with_group(&name, |machine, group| {
                 let Some(gone) = group.sentinels.remove(&gone) else { return };
-                machine.tell(Level::Notice, "+sentinel-invalid-addr", group, &gone, "");
-                machine.leave_link(gone.link);
+                machine.instance_event(Level::Notice, "+sentinel-invalid-addr", group, &gone, "");
+                machine.release_link(gone.link);
                 machine.unsaved = true;
             });
         }
@@ -500,22 +500,22 @@ impl Sentinel {
         }
         let more = format!(" ip {} port {} for {run_id}", address.host, address.port);
         self.with_group(&hello.group, |machine, group| {
-            machine.tell(Level::Notice, "+sentinel-address-switch", group, &group.primary, &more);
+            machine.instance_event(Level::Notice, "+sentinel-address-switch", group, &group.primary, &more);
         });
         self.unsaved = true;
     }
 
     /// Adopts the newer configuration from another Sentinel's hello message.
-    fn take_configuration(&mut self, group: &mut Group, hello: &Hello) {
+    fn adopt_configuration(&mut self, group: &mut Group, hello: &Hello) {
         group.config_epoch = hello.config_epoch;
         self.unsaved = true;
-        if self.names.same(&group.current().address, &hello.primary) {
+        if self.names.same(&group.current_primary().address, &hello.primary) {
             return;
         }
         if let Some(sentinel) = group.sentinels.get(&hello.run_id) {
-            self.tell(Level::Warning, "+config-update-from", group, sentinel, "");
+            self.instance_event(Level::Warning, "+config-update-from", group, sentinel, "");
         }
-        let old = group.current().address.clone();
+        let old = group.current_primary().address.clone();
         self.switch_primary(group, &hello.primary);
         self.reconfigure_clients(group, "observer", &old, &hello.primary);
     }

@@ -20,15 +20,15 @@ use super::group::Group;
 use super::history::History;
 use super::info::Role;
 use super::instance::Instance;
-use super::link::Asked;
-use super::vote::Count;
+use super::link::Pending;
+use super::vote::Tally;
 use super::{Level, Sentinel};
 use crate::resp::reply::Reply;
 
 /// How long a failover that needs no votes waits for them.
 const VOTES_WAIT_MS: u64 = 500;
 /// Spacing of the epoch ranges that Sentinels use for failovers without votes.
-const EPOCHS_APART: u64 = 1000;
+const EPOCH_RANGE: u64 = 1000;
 /// How long the leader waits for the reports of all replicas. An old report can only lead to a slower hand-over.
 const REPORT_WAIT_MS: u64 = 500;
 /// Maximum time that writes are paused for a lagging replica.
@@ -72,8 +72,8 @@ fn hand_over_ms(group: &Group) -> u64 {
 impl Sentinel {
     /// Returns whether a planned failover proceeds without a majority. It needs no votes, but collects them where it
     /// can, so that its epoch is unique.
-    pub(super) fn goes_on_alone(&mut self, group: &mut Group, count: &Count) -> bool {
-        let is_over = count.open == 0 || self.clock.is_due(group.failover.stage_since + VOTES_WAIT_MS);
+    pub(super) fn proceeds_without_votes(&mut self, group: &mut Group, count: &Tally) -> bool {
+        let is_over = count.outstanding == 0 || self.clock.is_due(group.failover.stage_since + VOTES_WAIT_MS);
         if !is_over {
             return false;
         }
@@ -86,12 +86,12 @@ impl Sentinel {
         // Pick an epoch far from those of elections, in the range that this Sentinel's rank by ID assigns to it.
         let rank = group.sentinels.keys().filter(|id| **id < self.identity.id).count() as u64;
         let voters = group.sentinels.len() as u64 + 1;
-        let range = (self.epoch / EPOCHS_APART + 2).next_multiple_of(voters) + rank;
+        let range = (self.epoch / EPOCH_RANGE + 2).next_multiple_of(voters) + rank;
         // The random part avoids collisions if Sentinels have different lists of peers.
-        self.epoch = range * EPOCHS_APART + self.dice.below(EPOCHS_APART as usize / 2) as u64;
+        self.epoch = range * EPOCH_RANGE + self.rng.below(EPOCH_RANGE as usize / 2) as u64;
         self.unsaved = true;
         group.failover.epoch = self.epoch;
-        group.failover.course.epoch = self.epoch;
+        group.failover.timeline.epoch = self.epoch;
         self.event(Level::Warning, "+new-epoch", Some(&group.settings), self.epoch.to_string());
         true
     }
@@ -116,16 +116,16 @@ impl Sentinel {
     pub(super) fn select_for_hand_over(&mut self, group: &mut Group) {
         let since = group.failover.stage_since;
         if self.is_primary_lost(group) {
-            return self.call_off(group, "the primary is down");
+            return self.cancel_hand_over(group, "the primary is down");
         }
         if !self.has_reported(group, &group.primary) {
             if self.clock.is_due(since + group.settings.failover_timeout_ms) {
-                self.call_off(group, "the primary does not answer");
+                self.cancel_hand_over(group, "the primary does not answer");
             }
             return;
         }
         if let Some(obstacle) = obstacle(&group.primary) {
-            return self.call_off(group, obstacle);
+            return self.cancel_hand_over(group, obstacle);
         }
         let is_awaited = group.replicas.values().any(|node| self.is_report_awaited(group, node));
         if is_awaited && !self.clock.is_due(since + REPORT_WAIT_MS) {
@@ -143,23 +143,23 @@ impl Sentinel {
         let Some(replica) = group.promoted() else { return };
         // The primary compares strings, so use the form (name or IP address) in which it lists the replica.
         let listed = group.primary.report.replicas.iter().find(|listed| self.names.same(listed, &replica.address));
-        let host = listed.map_or_else(|| self.names.shown(&replica.address), |listed| listed.host.clone());
+        let host = listed.map_or_else(|| self.names.announced_host(&replica.address), |listed| listed.host.clone());
         // The command's own timeout covers the case that this Sentinel dies.
         let (port, timeout) = (replica.address.port.to_string(), (2 * hand_over_ms(group)).to_string());
-        self.tell(Level::Notice, "+failover-state-wait-promotion", group, replica, "");
+        self.instance_event(Level::Notice, "+failover-state-wait-promotion", group, replica, "");
         self.enter(group, Stage::WaitPromotion);
         self.take_step(group, HandOver::Delegated, "FAILOVER", &["TO", &host, &port, "TIMEOUT", &timeout]);
     }
 
     /// Sends a command to the primary, and asks both nodes for the reports that show its effect.
     fn take_step(&mut self, group: &mut Group, step: HandOver, command: &str, arguments: &[&str]) {
-        let words = [&[group.settings.word(command)], arguments].concat();
-        let asked = Asked::HandOver { group: group.name.clone(), epoch: group.failover.epoch, step };
-        self.ask(group.primary.link, &words, asked);
+        let words = [&[group.settings.command_name(command)], arguments].concat();
+        let asked = Pending::HandOver { group: group.name.clone(), epoch: group.failover.epoch, step };
+        self.request(group.primary.link, &words, asked);
         group.failover.hand_over = Some(step);
-        group.failover.infos_before = self.infos_asked;
-        self.ask_info(&group.settings, &mut group.primary);
-        self.ask_promoted(group);
+        group.failover.infos_before = self.infos_requested;
+        self.request_info(&group.settings, &mut group.primary);
+        self.request_promoted_info(group);
     }
 
     /// The primary has answered the command of `step`.
@@ -169,7 +169,7 @@ impl Sentinel {
         }
         match (step, reply) {
             (HandOver::Delegated, Reply::Error(error)) if error.contains("already in progress") => {
-                self.call_off(group, error);
+                self.cancel_hand_over(group, error);
             }
             (HandOver::Delegated, Reply::Error(error)) => {
                 info!("The primary of {} does not hand over by itself ({error}): pausing its writes", group.name);
@@ -187,12 +187,12 @@ impl Sentinel {
             (HandOver::Cleared, _) => self.fence(group),
             (HandOver::Fenced, Reply::Error(error)) => {
                 group.failover.hand_over = None;
-                self.call_off(group, error);
+                self.cancel_hand_over(group, error);
             }
             (HandOver::Fenced, Reply::Simple(text)) if text.contains("Already connected") => {
                 // Another leader owns the fence and the pause, so do not lift them.
                 (group.failover.hand_over, group.failover.is_paused) = (None, false);
-                self.call_off(group, "another Sentinel is handing over");
+                self.cancel_hand_over(group, "another Sentinel is handing over");
             }
             (HandOver::Aborting, Reply::Simple(_)) => self.give_up_promotion(group),
             // The reports will show the outcome.
@@ -201,7 +201,7 @@ impl Sentinel {
     }
 
     /// Takes the next step if the reports allow it, or ends a hand-over that cannot succeed.
-    pub(super) fn tend_hand_over(&mut self, group: &mut Group, step: HandOver) {
+    pub(super) fn advance_hand_over(&mut self, group: &mut Group, step: HandOver) {
         let (Some(replica), primary) = (group.promoted(), &group.primary) else { return self.abort(group) };
         if self.is_primary_lost(group) {
             // Another replica may have more data by now.
@@ -232,22 +232,22 @@ impl Sentinel {
                 }
             }
             HandOver::Paused => match obstacle(primary).filter(|_| has_reported) {
-                Some(obstacle) => self.call_off(group, obstacle),
+                Some(obstacle) => self.cancel_hand_over(group, obstacle),
                 None if has_all => self.fence(group),
                 None if is_hopeless => self.give_up_promotion(group),
                 None => {}
             },
             HandOver::Fenced | HandOver::Promoting if has_reported && !self.is_fenced(primary) => {
                 group.failover.hand_over = None;
-                self.call_off(group, "the primary was reconfigured meanwhile");
+                self.cancel_hand_over(group, "the primary was reconfigured meanwhile");
             }
             HandOver::Fenced if has_reported && primary.report.is_writable && !group.failover.is_paused => {
-                self.call_off(group, "the primary does not pause writes, and has replica-read-only no");
+                self.cancel_hand_over(group, "the primary does not pause writes, and has replica-read-only no");
             }
             HandOver::Fenced if has_all && !is_hopeless => {
                 self.send_replica_of(&group.settings, replica, None);
                 group.failover.hand_over = Some(HandOver::Promoting);
-                self.ask_promoted(group);
+                self.request_promoted_info(group);
             }
             HandOver::Promoting if has_all && has_taken_over => self.promoted(group),
             // A replica cannot reconnect to a fenced primary.
@@ -259,45 +259,45 @@ impl Sentinel {
 
     /// Advances a hand-over even in tilt mode, because it blocks writes and its safety does not depend on the clock.
     /// Waits one hello period first, to receive any messages that were missed.
-    pub(super) fn tend_hand_over_in_tilt(&mut self, group: &mut Group, tilt_since: u64) {
+    pub(super) fn advance_hand_over_in_tilt(&mut self, group: &mut Group, tilt_since: u64) {
         if let Some(step) = group.failover.hand_over.filter(|_| group.failover.is_handing_over())
             && self.clock.is_due(tilt_since + self.periods.publish_ms)
         {
-            self.tend_hand_over(group, step);
+            self.advance_hand_over(group, step);
         }
     }
 
     /// Makes the primary a replica of itself. There is no CONFIG REWRITE, so that a restart lifts the fence.
     fn fence(&mut self, group: &mut Group) {
         let address = &group.primary.address;
-        let (host, port) = (self.names.shown(address), address.port.to_string());
+        let (host, port) = (self.names.announced_host(address), address.port.to_string());
         self.take_step(group, HandOver::Fenced, "SLAVEOF", &[&host, &port]);
     }
 
-    fn call_off(&mut self, group: &mut Group, reason: &str) {
+    fn cancel_hand_over(&mut self, group: &mut Group, reason: &str) {
         warn!(
             "The failover of {0} is called off: {reason}. SENTINEL FAILOVER {0} FORCE promotes a replica even if \
              writes are lost.",
             group.name
         );
-        self.tell(Level::Warning, "-failover-abort-no-hand-over", group, &group.primary, "");
+        self.instance_event(Level::Warning, "-failover-abort-no-hand-over", group, &group.primary, "");
         self.abort(group);
     }
 
     /// Lets the primary accept writes again after a failed hand-over.
     pub(super) fn revert_hand_over(&mut self, group: &mut Group) {
         if matches!(group.failover.hand_over, Some(HandOver::Fenced | HandOver::Promoting)) {
-            self.ask(group.primary.link, &[group.settings.word("SLAVEOF"), "NO", "ONE"], Asked::Nothing);
+            self.request(group.primary.link, &[group.settings.command_name("SLAVEOF"), "NO", "ONE"], Pending::Ignored);
         }
         self.end_pause(group);
         if group.failover.hand_over.is_some() {
-            self.ask_info(&group.settings, &mut group.primary);
+            self.request_info(&group.settings, &mut group.primary);
         }
     }
 
     pub(super) fn end_pause(&mut self, group: &mut Group) {
         if std::mem::take(&mut group.failover.is_paused) {
-            self.ask(group.primary.link, &[group.settings.word("CLIENT"), "UNPAUSE"], Asked::Nothing);
+            self.request(group.primary.link, &[group.settings.command_name("CLIENT"), "UNPAUSE"], Pending::Ignored);
         }
     }
 }

@@ -98,7 +98,7 @@ impl Sentinel {
     }
 
     /// Accepts the new history of a restarted primary when no node has the old data.
-    pub(super) fn tend_restart(&mut self, group: &mut Group) {
+    pub(super) fn expire_empty_restart(&mut self, group: &mut Group) {
         if let Restart::Empty { since_ms } = group.primary.restart
             && self.clock.is_due(since_ms + SEARCH_MS)
             && !group.has_primary_lost_data()

@@ -15,7 +15,7 @@ pub struct Job {
     pub tries: u32,
     /// The start time if the job is running, otherwise the earliest time at which it may start.
     pub at_ms: u64,
-    pub runs: bool,
+    pub is_running: bool,
     /// The process ID while the job is running.
     pub pid: u32,
 }
@@ -28,28 +28,28 @@ pub struct Scripts {
 
 impl Scripts {
     pub fn add(&mut self, words: Vec<String>) {
-        self.jobs.push(Job { id: self.next, words, tries: 0, at_ms: 0, runs: false, pid: 0 });
+        self.jobs.push(Job { id: self.next, words, tries: 0, at_ms: 0, is_running: false, pid: 0 });
         self.next += 1;
         if self.jobs.len() > MAX_QUEUED
-            && let Some(oldest) = self.jobs.iter().position(|job| !job.runs)
+            && let Some(oldest) = self.jobs.iter().position(|job| !job.is_running)
         {
             self.jobs.remove(oldest);
         }
     }
 
     pub fn running(&self) -> usize {
-        self.jobs.iter().filter(|job| job.runs).count()
+        self.jobs.iter().filter(|job| job.is_running).count()
     }
 }
 
 impl Sentinel {
     /// Starts the jobs that are due, and kills those that have run too long.
-    pub(super) fn tend_scripts(&mut self) {
+    pub(super) fn schedule_scripts(&mut self) {
         let mut running = self.scripts.running();
         let now_ms = self.clock.now_ms;
         let mut late = Vec::new();
         for job in &mut self.scripts.jobs {
-            if job.runs {
+            if job.is_running {
                 if self.clock.is_due(job.at_ms + self.periods.script_max_runtime_ms) {
                     // Restart the timeout, so that the kill is repeated if no exit is reported.
                     job.at_ms = now_ms;
@@ -58,7 +58,7 @@ impl Sentinel {
                 }
             } else if running < MAX_RUNNING && self.clock.is_due(job.at_ms) {
                 running += 1;
-                job.runs = true;
+                job.is_running = true;
                 job.at_ms = now_ms;
                 job.tries += 1;
                 self.actions.push(Action::RunScript { job: job.id, words: job.words.clone() });
@@ -80,7 +80,7 @@ impl Sentinel {
         let Some(index) = self.scripts.jobs.iter().position(|known| known.id == job) else { return };
         let job = &mut self.scripts.jobs[index];
         if (signal != 0 || code == TRY_AGAIN) && job.tries < MAX_TRIES {
-            job.runs = false;
+            job.is_running = false;
             job.pid = 0;
             // Exponential backoff.
             job.at_ms = self.clock.now_ms + (self.periods.script_retry_delay_ms << (job.tries - 1));

@@ -55,7 +55,7 @@ impl Sentinel {
         } else if request.is_some() {
             self.select_for_hand_over(group);
         } else {
-            self.tell(Level::Warning, "-failover-abort-master-is-back", group, &group.primary, "");
+            self.instance_event(Level::Warning, "-failover-abort-master-is-back", group, &group.primary, "");
             self.abort(group);
             group.failover.attempted_ms = None;
         }
@@ -95,14 +95,14 @@ impl Sentinel {
             replica.accept_history();
         }
         group.failover.promoted = Some(name.clone());
-        group.failover.course.selected_ms = self.clock.now_ms;
-        self.tell(Level::Warning, "+selected-slave", group, &group.replicas[&name], "");
+        group.failover.timeline.selected_ms = self.clock.now_ms;
+        self.instance_event(Level::Warning, "+selected-slave", group, &group.replicas[&name], "");
         self.enter(group, Stage::SendReplicaOfNoOne);
-        self.tell(Level::Notice, "+failover-state-send-slaveof-noone", group, &group.replicas[&name], "");
+        self.instance_event(Level::Notice, "+failover-state-send-slaveof-noone", group, &group.replicas[&name], "");
     }
 
     pub(super) fn abort_without_replica(&mut self, group: &mut Group) {
-        self.tell(Level::Warning, "-failover-abort-no-good-slave", group, &group.primary, "");
+        self.instance_event(Level::Warning, "-failover-abort-no-good-slave", group, &group.primary, "");
         self.abort(group);
     }
 
@@ -110,7 +110,7 @@ impl Sentinel {
     pub(super) fn is_report_awaited(&self, group: &Group, node: &Instance) -> bool {
         let may_answer = self.links.get(&node.link).is_some_and(|link| link.refused_since.is_none() && !link.is_busy);
         // A primary that still answers can be marked down for reporting the wrong role.
-        let is_there = node.down_since.is_none() || node.kind == Kind::Primary && self.answers(node);
+        let is_there = node.down_since.is_none() || node.kind == Kind::Primary && self.is_responsive(node);
         may_answer && is_there && !self.has_reported(group, node)
     }
 
@@ -121,7 +121,7 @@ impl Sentinel {
         node.report_number > group.failover.infos_before && up_since.is_some_and(|since| node.info_ms >= Some(since))
     }
 
-    fn answers(&self, node: &Instance) -> bool {
+    fn is_responsive(&self, node: &Instance) -> bool {
         self.links.get(&node.link).is_some_and(|link| {
             link.is_up() && !link.is_busy && self.clock.now_ms - link.good_ms <= 5 * self.periods.ping_ms
         })
@@ -148,7 +148,7 @@ impl Sentinel {
         };
         let info_ms = if primary.down_since.is_some() { 5 * self.periods.ping_ms } else { 3 * self.periods.info_ms };
         has_data
-            && self.answers(node)
+            && self.is_responsive(node)
             && node.down_since.is_none()
             && node.priority != Some(0)
             && node.info_ms.is_some_and(|at_ms| now_ms - at_ms <= info_ms)
@@ -237,9 +237,9 @@ impl Sentinel {
             // this.
             group.config_epoch = group.failover.epoch;
             self.unsaved = true;
-            self.tell(Level::Warning, "+convert-to-master", group, &group.primary, "");
+            self.instance_event(Level::Warning, "+convert-to-master", group, &group.primary, "");
             self.announce(group);
-            self.ask_info(&group.settings, &mut group.primary);
+            self.request_info(&group.settings, &mut group.primary);
             // Do not count the primary as down while the reply is in flight, and do not delay the next failover.
             group.primary.role_since = self.clock.now_ms;
             group.failover.attempted_ms = None;

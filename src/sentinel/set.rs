@@ -1,7 +1,7 @@
 //! Runtime configuration of a Sentinel: `SENTINEL SET`, `CONFIG` and `DEBUG`.
 
-use super::commands::Answered;
-use super::directives::{MAX_WORD, change};
+use super::commands::ReplyState;
+use super::directives::{MAX_WORD, change_setting};
 use super::group::Group;
 use super::periods::MAX_PERIOD_MS;
 use super::{Level, Sentinel};
@@ -34,7 +34,7 @@ fn words(args: &Args<'_>, from: usize) -> Vec<String> {
 
 impl Sentinel {
     /// SENTINEL SET name option value ...
-    pub(super) fn set(&mut self, args: &Args<'_>) -> Result<Answered, Error> {
+    pub(super) fn set(&mut self, args: &Args<'_>) -> Result<ReplyState, Error> {
         let all = words(args, 2);
         let Some((name, mut rest)) = all.split_first() else { return Err(Error::Syntax) };
         let denies_scripts = self.deny_scripts_reconfig;
@@ -51,11 +51,11 @@ impl Sentinel {
                 }
                 sentinel.set_option(group, &option, values)?;
                 let shown = if option == "auth-pass" { "******".to_owned() } else { values.join(" ") };
-                sentinel.tell(Level::Warning, "+set", group, &group.primary, &format!(" {option} {shown}"));
+                sentinel.instance_event(Level::Warning, "+set", group, &group.primary, &format!(" {option} {shown}"));
                 sentinel.unsaved = true;
                 rest = remaining;
             }
-            Ok(Answered::WhenSaved)
+            Ok(ReplyState::WhenSaved)
         });
         result.ok_or(Error::text("ERR No such master with that name"))?
     }
@@ -72,7 +72,7 @@ impl Sentinel {
             return Ok(());
         }
         let value = values.first().map_or("", String::as_str);
-        change(&mut group.settings, option, value).map_err(|error| {
+        change_setting(&mut group.settings, option, value).map_err(|error| {
             if error == super::directives::UNKNOWN {
                 unknown(option)
             } else if option.ends_with("-script") {
@@ -89,7 +89,7 @@ impl Sentinel {
     }
 
     /// SENTINEL CONFIG GET pattern ... | SET parameter value ...
-    pub(super) fn config(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<Answered, Error> {
+    pub(super) fn config(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<ReplyState, Error> {
         if args.is(2, "get") {
             let patterns: Vec<&[u8]> = args.iter_from(3).collect();
             let is_wanted =
@@ -100,7 +100,7 @@ impl Sentinel {
                 out.bulk_str(name);
                 out.bulk(&byte_text::decode(&self.global(name)));
             }
-            return Ok(Answered::Written);
+            return Ok(ReplyState::Written);
         }
         if !args.is(2, "set") || args.len() < 5 {
             return Err(Error::text(
@@ -111,7 +111,7 @@ impl Sentinel {
     }
 
     /// Applies all of the changes, or none if any is invalid.
-    fn config_set(&mut self, words: &[String]) -> Result<Answered, Error> {
+    fn config_set(&mut self, words: &[String]) -> Result<ReplyState, Error> {
         let before = (self.identity.clone(), self.names.resolve, self.names.announce);
         let mut seen = Vec::new();
         let mut level = None;
@@ -152,7 +152,7 @@ impl Sentinel {
             links.into_iter().for_each(|link| self.disconnect(link));
         }
         self.unsaved = true;
-        Ok(Answered::WhenSaved)
+        Ok(ReplyState::WhenSaved)
     }
 
     fn global(&self, name: &str) -> String {

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 
 use tracing::{info, warn};
 
-use super::directives::is_of_group;
+use super::directives::is_group_directive;
 use crate::config::{self, Config, LineOrigin, SentinelLine};
 use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
 const HEAD: &str = "# What this Sentinel has to remember. It is written by itself; do not edit it while it runs.";
 /// Directives that are saved even if the configuration has them too. For all others the configuration takes precedence.
-const REMEMBERED: [&str; 6] =
+const ALWAYS_SAVED: [&str; 6] =
     ["myid", "current-epoch", "config-epoch", "leader-epoch", "known-replica", "known-sentinel"];
 /// Replaces `monitor` for a configured group. It records the primary's address without adding a group.
 const PRIMARY: &str = "known-primary";
@@ -34,13 +34,13 @@ impl Store {
     /// Opens the store, and returns it with the initial directives, each without the leading word `sentinel`. The error
     /// text is for the operator.
     pub fn open(config: &Config, lines: &[SentinelLine]) -> Result<(Store, Vec<Vec<String>>), String> {
-        let configured = without_copies(config.file.as_deref(), lines);
+        let configured = deduplicate(config.file.as_deref(), lines);
         let path = configured.iter().rev().find_map(|words| match &words[..] {
             [name, path] if name.eq_ignore_ascii_case("state-file") => Some(PathBuf::from(byte_text::decode_os(path))),
             _ => None,
         });
         let Some(path) = path else {
-            may_write(config)?;
+            check_writable(config)?;
             return Ok((Store::default(), configured));
         };
         let kept = read(&path).map_err(|error| format!("The state file {} cannot be used: {error}", path.display()))?;
@@ -51,7 +51,7 @@ impl Store {
 
     /// Returns whether the configuration overrides this directive.
     fn is_configured(&self, words: &[String]) -> bool {
-        !REMEMBERED.contains(&words[0].as_str()) && self.configured.iter().any(|other| same_subject(other, words))
+        !ALWAYS_SAVED.contains(&words[0].as_str()) && self.configured.iter().any(|other| same_subject(other, words))
     }
 
     /// Returns the contents of the state file for these directives.
@@ -72,9 +72,9 @@ impl Store {
             let names_primary = is(&words, "monitor") || is(&words, PRIMARY);
             match all.iter_mut().find(|other| is(other, "monitor") && other.get(1) == words.get(1)) {
                 // The primary's address comes from the saved state, and the quorum from the configuration.
-                Some(line) if names_primary => take_place(line, &words),
+                Some(line) if names_primary => copy_address(line, &words),
                 // The group was removed from the configuration.
-                None if is_of_group(&words[0]) && !is(&words, "monitor") && words.len() > 2 => {}
+                None if is_group_directive(&words[0]) && !is(&words, "monitor") && words.len() > 2 => {}
                 _ if self.is_configured(&words) => {}
                 _ => all.push(words),
             }
@@ -99,7 +99,7 @@ impl Store {
 }
 
 /// Checks that the configuration file is writable.
-fn may_write(config: &Config) -> Result<(), String> {
+fn check_writable(config: &Config) -> Result<(), String> {
     let Some(file) = &config.file else {
         return Err("Sentinel needs config file on disk to save state. Exiting... Start it as: basalt --sentinel /path/to/sentinel.conf".to_owned());
     };
@@ -115,7 +115,7 @@ fn may_write(config: &Config) -> Result<(), String> {
 /// Returns the directives without duplicates. Directives from the command line or an included file are saved into the
 /// configuration file, so they appear twice at the next start. The later line wins as usual, except that the primary's
 /// address comes from the saved file.
-fn without_copies(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String>> {
+fn deduplicate(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String>> {
     let is_saved = |line: &SentinelLine| matches!(&line.origin, LineOrigin::File(path) if Some(path.as_path()) == file);
     let mut kept: Vec<SentinelLine> = Vec::new();
     for line in lines {
@@ -126,7 +126,7 @@ fn without_copies(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String
         if let Some(index) = kept.iter().position(is_copy) {
             let earlier = kept.remove(index);
             if is_saved(&earlier) {
-                take_place(&mut line.words, &earlier.words);
+                copy_address(&mut line.words, &earlier.words);
             }
         }
         kept.push(line);
@@ -140,7 +140,7 @@ fn exclude_each_other(one: &[String], other: &[String]) -> bool {
 }
 
 /// Copies the primary's address from another `monitor` line for the group.
-fn take_place(line: &mut [String], from: &[String]) {
+fn copy_address(line: &mut [String], from: &[String]) {
     if let ([_, _, host, port, _], [_, _, new_host, new_port, _]) = (line, from) {
         (*host, *port) = (new_host.clone(), new_port.clone());
     }
@@ -177,7 +177,7 @@ fn is(words: &[String], name: &str) -> bool {
 fn same_subject(one: &[String], other: &[String]) -> bool {
     let name = |words: &[String]| words[0].to_ascii_lowercase().replace("primary-", "master-");
     let same_command = || one.get(2).zip(other.get(2)).is_some_and(|(one, other)| one.eq_ignore_ascii_case(other));
-    (one.get(1) == other.get(1) || !is_of_group(&one[0]))
+    (one.get(1) == other.get(1) || !is_group_directive(&one[0]))
         && name(one) == name(other)
         && (!is(one, "rename-command") || same_command())
 }
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_command_line_says_too_is_there_once() {
+    fn a_directive_repeated_on_the_command_line_is_kept_once() {
         let file = PathBuf::from("/etc/sentinel.conf");
         let from = |origin: &LineOrigin, text: &str| {
             let line = |words| SentinelLine { origin: origin.clone(), number: 1, words, hint: None };
@@ -207,14 +207,14 @@ mod tests {
             "sentinel monitor a 10.0.0.1 6379 2\nsentinel rename-command a ping Y\nsentinel rename-command b ping Y",
         );
         let text: Vec<String> =
-            without_copies(Some(&file), &[included, own, given].concat()).iter().map(|words| words.join(" ")).collect();
+            deduplicate(Some(&file), &[included, own, given].concat()).iter().map(|words| words.join(" ")).collect();
         let expected = "parallel-syncs b 2|monitor b 10.0.0.3 1 1|known-replica a 10.0.0.1 6379|monitor c ::1 1 1|monitor c ::1 1 1|\
                         monitor a 10.0.0.2 6380 2|rename-command a ping Y|rename-command b ping Y";
         assert_eq!(text.join("|"), expected);
     }
 
     #[test]
-    fn what_leaves_the_configuration_is_gone_and_what_commands_have_set_stays() {
+    fn removed_directives_are_dropped_and_runtime_settings_are_kept() {
         let lines = |text: &str| text.split('|').map(|line| format!("sentinel {line}")).collect::<Vec<_>>();
         let store = |text: &str| Store {
             state_file: None,
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_has_the_last_word_but_for_what_has_happened() {
+    fn the_configuration_overrides_saved_settings_but_not_saved_state() {
         let lines = |text: &str| text.lines().filter_map(words).collect::<Vec<_>>();
         let configured = lines(
             "sentinel monitor a 10.0.0.1 6379 2\nsentinel down-after-milliseconds a 1000\nsentinel announce-port 7\n\

@@ -7,8 +7,8 @@ use tracing::warn;
 use super::group::{Group, Settings};
 use super::hello::{CHANNEL, Hello};
 use super::info::Role;
-use super::instance::{Instance, Kind, Moving};
-use super::link::{Asked, Line, LinkId, Owner, State};
+use super::instance::{Instance, Kind, Reconf};
+use super::link::{Pending, Line, LinkId, Owner, State};
 use super::planned::{ABANDONED_MS, MAX_HAND_OVER_MS};
 use super::restart::Restart;
 use super::{Action, Address, Level, Sentinel, send};
@@ -16,23 +16,23 @@ use super::{Action, Address, Level, Sentinel, send};
 /// Initial delay after a failed connection attempt. Each further failure doubles it.
 const RETRY_MS: u64 = 50;
 /// Connect timeout. After this time, SYN retransmissions are so far apart that a new attempt is faster.
-const CONNECTING_MS: u64 = 2000;
+const CONNECT_TIMEOUT_MS: u64 = 2000;
 /// The shortest time between two pings.
 const MIN_PING_MS: u64 = 50;
 /// Minimum number of pings to a primary per `down-after-milliseconds`, if that is at least 400 ms. The timeout starts
 /// at the first unanswered ping.
-const PINGS: u64 = 8;
+const PINGS_PER_TIMEOUT: u64 = 8;
 /// INFO interval for a node that is changing its role or primary.
-const MOVING_INFO_MS: u64 = 100;
+const RECONF_INFO_MS: u64 = 100;
 /// INFO interval for a replica whose primary is down, whose link is down, or that follows the wrong primary.
-const CLOSE_INFO_MS: u64 = 1000;
+const URGENT_INFO_MS: u64 = 1000;
 /// How long all nodes are polled at the short INFO interval after a vote, which may be for a hand-over.
 const AFTER_VOTE_MS: u64 = 3 * MAX_HAND_OVER_MS;
 /// How long hello messages to a primary are suspended after it has blocked one.
 const HELLO_PAUSE_MS: u64 = 5000;
 
 impl Sentinel {
-    pub(super) fn tend_group(&mut self, group: &mut Group) {
+    pub(super) fn monitor_group(&mut self, group: &mut Group) {
         let primary = &group.primary;
         let urgent = group.agreed_down_since.is_some()
             || group.failover.stage.is_some()
@@ -40,7 +40,7 @@ impl Sentinel {
             || primary.role == Role::Replica
             || primary.report.is_failing_over
             || primary.restart != Restart::None;
-        let current = group.current().address.clone();
+        let current = group.current_primary().address.clone();
         let is_handing_over = group.failover.is_handing_over();
         let mut listeners = Vec::new();
         let Group { settings, primary, replicas, sentinels, .. } = &mut *group;
@@ -53,31 +53,31 @@ impl Sentinel {
                 continue;
             }
             let info_ms = if is_primary && is_handing_over {
-                MOVING_INFO_MS
+                RECONF_INFO_MS
             } else {
                 self.info_period(instance, urgent, &current)
             };
-            self.ask_regularly(settings, instance, info_ms);
+            self.send_periodic_requests(settings, instance, info_ms);
             if holds_writes {
                 // PUBLISH would block along with the writes, and delay later pings, so the primary would seem down.
                 continue;
             }
-            if instance.told_ms.is_none_or(|told_ms| self.clock.comes_round(told_ms, self.periods.publish_ms)) {
+            if instance.hello_sent_ms.is_none_or(|told_ms| self.clock.is_period_due(told_ms, self.periods.publish_ms)) {
                 // A failed send is not retried, because the next hello follows soon.
-                instance.told_ms = Some(self.clock.now_ms);
+                instance.hello_sent_ms = Some(self.clock.now_ms);
                 listeners.push(instance.link);
             }
         }
         if !listeners.is_empty() {
-            self.say_hello(group, &listeners);
+            self.send_hello(group, &listeners);
         }
         if let Some(since) = self.tilt_since {
-            return self.tend_hand_over_in_tilt(group, since);
+            return self.advance_hand_over_in_tilt(group, since);
         }
-        self.tend_restart(group);
-        self.find_down(group);
-        self.find_agreed_down(group);
-        self.tend_failover(group);
+        self.expire_empty_restart(group);
+        self.update_sdown(group);
+        self.update_odown(group);
+        self.advance_failover(group);
         self.ask_opinions(group);
     }
 
@@ -120,7 +120,7 @@ impl Sentinel {
         let now_ms = self.clock.now_ms;
         let Some(link) = self.links.get_mut(&id) else { return false };
         let timeout_ms = (settings.down_after_ms / 4).min(self.periods.ping_ms) + 2 * link.round_trip_ms;
-        if let Some(Asked::Hello { sent_ms }) = link.asked.front()
+        if let Some(Pending::Hello { sent_ms }) = link.pending.front()
             && self.clock.is_due(sent_ms + timeout_ms)
         {
             link.hello_held_ms = Some(now_ms);
@@ -153,9 +153,9 @@ impl Sentinel {
         let Some(link) = self.links.get_mut(&id) else { return };
         let is_silent = match *link.state(line) {
             State::Down => false,
-            State::Connecting { since_ms } => self.clock.is_due(since_ms + CONNECTING_MS),
+            State::Connecting { since_ms } => self.clock.is_due(since_ms + CONNECT_TIMEOUT_MS),
             State::Up { since_ms } if !self.clock.is_due(since_ms + self.periods.min_link_reconnect_ms) => false,
-            State::Up { .. } if line == Line::Hellos => self.clock.is_due(link.heard_ms + 3 * self.periods.publish_ms),
+            State::Up { .. } if line == Line::Hellos => self.clock.is_due(link.last_hello_ms + 3 * self.periods.publish_ms),
             State::Up { .. } => {
                 let timeout_ms = settings.down_after_ms / 2;
                 let owes = link.silent_since.is_some_and(|since| self.clock.is_due(since + timeout_ms));
@@ -181,26 +181,26 @@ impl Sentinel {
             link.own_ip = own_ip.map(|ip| ip.to_string());
             link.refused_since = None;
         } else {
-            link.heard_ms = now_ms;
+            link.last_hello_ms = now_ms;
         }
-        let greeting = self.greeting(&owner, line);
+        let greeting = self.handshake(&owner, line);
         if let Some(link) = self.links.get_mut(&id).filter(|_| line == Line::Hellos) {
-            link.greetings = greeting.len();
+            link.handshake_replies = greeting.len();
         }
         for words in greeting {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             match line {
                 Line::Commands => {
-                    self.ask(id, &words, Asked::Nothing);
+                    self.request(id, &words, Pending::Ignored);
                 }
                 Line::Hellos => self.actions.push(send(id, line, &words)),
             }
         }
         if line == Line::Commands {
-            let word = self.settings_of(&owner).map_or("PING", |settings| settings.word("PING")).to_owned();
+            let word = self.settings_of(&owner).map_or("PING", |settings| settings.command_name("PING")).to_owned();
             self.ping(id, &word);
             if matches!(owner, Owner::Sentinel { .. }) {
-                self.ask(id, &["INFO", "server"], Asked::Info { number: 0 });
+                self.request(id, &["INFO", "server"], Pending::Info { number: 0 });
             }
         }
     }
@@ -216,7 +216,7 @@ impl Sentinel {
     }
 
     /// Returns the handshake commands for a new connection.
-    fn greeting(&self, owner: &Owner, line: Line) -> Vec<Vec<String>> {
+    fn handshake(&self, owner: &Owner, line: Line) -> Vec<Vec<String>> {
         let identity = &self.identity;
         let settings = self.settings_of(owner);
         let (user, password) = match settings {
@@ -224,7 +224,7 @@ impl Sentinel {
             None if identity.sentinel_pass.is_some() => (&identity.sentinel_user, &identity.sentinel_pass),
             None => (&None, &identity.requirepass),
         };
-        let word = |command: &str| settings.map_or(command, |settings| settings.word(command)).to_owned();
+        let word = |command: &str| settings.map_or(command, |settings| settings.command_name(command)).to_owned();
         let mut greeting = Vec::new();
         if let Some(password) = password {
             greeting.push([word("AUTH")].into_iter().chain(user.clone()).chain([password.clone()]).collect());
@@ -244,11 +244,11 @@ impl Sentinel {
         let Some(link) = self.links.get_mut(&id) else { return };
         let working_since = match (std::mem::take(link.state(line)), line) {
             (State::Up { since_ms }, Line::Commands) => (link.answered_ms >= since_ms).then_some(since_ms),
-            (State::Up { since_ms }, Line::Hellos) => (link.greetings == 0).then_some(since_ms),
+            (State::Up { since_ms }, Line::Hellos) => (link.handshake_replies == 0).then_some(since_ms),
             (State::Down | State::Connecting { .. }, _) => None,
         };
         if line == Line::Commands {
-            link.asked.clear();
+            link.pending.clear();
             link.silent_since.get_or_insert(now_ms);
             link.refused_since = if refused { link.refused_since.or(Some(now_ms)) } else { None };
         }
@@ -269,7 +269,7 @@ impl Sentinel {
     // Periodic requests
 
     fn ping(&mut self, id: LinkId, word: &str) {
-        if !self.ask(id, &[word], Asked::Ping) {
+        if !self.request(id, &[word], Pending::Ping) {
             return;
         }
         let now_ms = self.clock.now_ms;
@@ -279,64 +279,64 @@ impl Sentinel {
         }
     }
 
-    fn ask_regularly(&mut self, settings: &Settings, instance: &mut Instance, info_ms: u64) {
+    fn send_periodic_requests(&mut self, settings: &Settings, instance: &mut Instance, info_ms: u64) {
         let Some(link) = self.links.get(&instance.link) else { return };
         let max_ms = settings.down_after_ms.min(self.periods.ping_ms);
         let ping_ms = match instance.kind {
-            Kind::Primary => (settings.down_after_ms / PINGS).max(MIN_PING_MS).min(max_ms),
+            Kind::Primary => (settings.down_after_ms / PINGS_PER_TIMEOUT).max(MIN_PING_MS).min(max_ms),
             Kind::Replica | Kind::Sentinel => max_ms,
         };
         let pinged_ms = link.pinged_ms.unwrap_or(0);
         let connected_ms = link.up_since().unwrap_or(0);
-        if self.clock.comes_round(pinged_ms, ping_ms) {
-            self.ping(instance.link, settings.word("PING"));
+        if self.clock.is_period_due(pinged_ms, ping_ms) {
+            self.ping(instance.link, settings.command_name("PING"));
         }
         if instance.kind != Kind::Sentinel {
             let last_ms = instance.info_asked_ms.map(|asked_ms| asked_ms.max(instance.info_ms.unwrap_or(0)));
             let is_old = |last_ms: u64| {
                 // A node that was disconnected may have restarted or changed its role.
                 last_ms < connected_ms
-                    || self.clock.comes_round(last_ms, info_ms)
-                    || instance.put_right_ms.is_some_and(|at_ms| last_ms < at_ms && self.clock.is_due(at_ms))
+                    || self.clock.is_period_due(last_ms, info_ms)
+                    || instance.recheck_ms.is_some_and(|at_ms| last_ms < at_ms && self.clock.is_due(at_ms))
             };
             if last_ms.is_none_or(is_old) {
-                self.ask_info(settings, instance);
+                self.request_info(settings, instance);
             }
         }
     }
 
     fn info_period(&self, instance: &Instance, urgent: bool, primary: &Address) -> u64 {
         let strays = !instance.report.primary.as_ref().is_some_and(|of| self.names.same(of, primary));
-        let moves = instance.is_promoted || matches!(instance.moving, Moving::Sent { .. } | Moving::Synchronising);
+        let moves = instance.is_promoted || matches!(instance.reconf, Reconf::Sent { .. } | Reconf::Synchronising);
         if moves {
-            MOVING_INFO_MS
+            RECONF_INFO_MS
         } else if urgent || instance.kind == Kind::Replica && (!instance.report.link_up || strays) {
-            CLOSE_INFO_MS.min(self.periods.info_ms)
+            URGENT_INFO_MS.min(self.periods.info_ms)
         } else {
             self.periods.info_ms
         }
     }
 
-    pub(super) fn ask_info(&mut self, settings: &Settings, instance: &mut Instance) {
+    pub(super) fn request_info(&mut self, settings: &Settings, instance: &mut Instance) {
         let may_be_primary = instance.info_ms.is_some() && instance.role == Role::Primary;
         if may_be_primary && instance.kind == Kind::Replica && instance.priority.is_none() {
-            self.ask(instance.link, &[settings.word("CONFIG"), "GET", "slave-priority"], Asked::Priority);
+            self.request(instance.link, &[settings.command_name("CONFIG"), "GET", "slave-priority"], Pending::Priority);
         }
-        self.infos_asked += 1;
-        if self.ask(instance.link, &[settings.word("INFO")], Asked::Info { number: self.infos_asked }) {
+        self.infos_requested += 1;
+        if self.request(instance.link, &[settings.command_name("INFO")], Pending::Info { number: self.infos_requested }) {
             instance.info_asked_ms = Some(self.clock.now_ms);
         }
     }
 
     /// Sends a hello message, with this Sentinel's identity and the current primary, on the given links.
-    fn say_hello(&mut self, group: &Group, listeners: &[LinkId]) {
-        let current = &group.current().address;
+    fn send_hello(&mut self, group: &Group, listeners: &[LinkId]) {
+        let current = &group.current_primary().address;
         let mut hello = Hello {
             sentinel: Address::new("", self.identity.announce_port.unwrap_or(self.identity.port)),
             run_id: self.identity.id.clone(),
             epoch: self.epoch,
             group: group.name.clone(),
-            primary: Address { host: self.names.shown(current), port: current.port },
+            primary: Address { host: self.names.announced_host(current), port: current.port },
             config_epoch: group.config_epoch,
         };
         for id in listeners {
@@ -344,8 +344,8 @@ impl Sentinel {
             let own_ip = self.links.get(id).and_then(|link| link.own_ip.as_ref());
             if let Some(host) = self.identity.announce_ip.as_ref().or(own_ip) {
                 hello.sentinel.host.clone_from(host);
-                let asked = Asked::Hello { sent_ms: self.clock.now_ms };
-                self.ask(*id, &[group.settings.word("PUBLISH"), CHANNEL, &hello.text()], asked);
+                let asked = Pending::Hello { sent_ms: self.clock.now_ms };
+                self.request(*id, &[group.settings.command_name("PUBLISH"), CHANNEL, &hello.text()], asked);
             }
         }
     }
@@ -354,17 +354,17 @@ impl Sentinel {
     pub(super) fn announce(&mut self, group: &mut Group) {
         let mut listeners = Vec::new();
         for instance in group.sentinels.values_mut().chain(group.replicas.values_mut()) {
-            instance.told_ms = Some(self.clock.now_ms);
+            instance.hello_sent_ms = Some(self.clock.now_ms);
             listeners.push(instance.link);
         }
-        group.primary.told_ms = None;
-        self.say_hello(group, &listeners);
+        group.primary.hello_sent_ms = None;
+        self.send_hello(group, &listeners);
     }
 
     // Failure detection
 
     /// Updates the subjective down state (SDOWN) of every instance in the group.
-    fn find_down(&mut self, group: &mut Group) {
+    fn update_sdown(&mut self, group: &mut Group) {
         let Group { primary, replicas, sentinels, .. } = &*group;
         let all = std::iter::once(primary).chain(replicas.values()).chain(sentinels.values());
         let changed = all.filter(|instance| self.is_down(group, instance) != instance.down_since.is_some());
@@ -377,7 +377,7 @@ impl Sentinel {
             };
             let is_down = instance.down_since.is_none();
             let channel = if is_down { "+sdown" } else { "-sdown" };
-            self.tell(Level::Warning, channel, group, instance, "");
+            self.instance_event(Level::Warning, channel, group, instance, "");
             let now_ms = self.clock.now_ms;
             let instance = match kind {
                 Kind::Primary => &mut group.primary,
@@ -421,7 +421,7 @@ impl Sentinel {
     }
 
     /// Updates the objective down state (ODOWN): whether a quorum agrees that the primary is down.
-    fn find_agreed_down(&mut self, group: &mut Group) {
+    fn update_odown(&mut self, group: &mut Group) {
         let others = group.sentinels.values().filter(|sentinel| sentinel.opinion.is_down).count();
         let agree = others + 1;
         let is_down = group.primary.down_since.is_some() && agree >= group.settings.quorum as usize;
@@ -430,10 +430,10 @@ impl Sentinel {
         }
         if is_down {
             let more = format!(" #quorum {agree}/{}", group.settings.quorum);
-            self.tell(Level::Warning, "+odown", group, &group.primary, &more);
+            self.instance_event(Level::Warning, "+odown", group, &group.primary, &more);
             group.agreed_down_since = Some(self.clock.now_ms);
         } else {
-            self.tell(Level::Warning, "-odown", group, &group.primary, "");
+            self.instance_event(Level::Warning, "-odown", group, &group.primary, "");
             group.agreed_down_since = None;
         }
     }

@@ -13,7 +13,7 @@ use tracing::info;
 use super::failover::Stage;
 use super::group::Group;
 use super::hello::is_id;
-use super::link::Asked;
+use super::link::Pending;
 use super::{Level, Sentinel};
 use crate::resp::reply::Reply;
 
@@ -25,10 +25,10 @@ const SOON_MS: u64 = 1000;
 const OPINION_PERIODS: u64 = 5;
 
 /// The largest jump in the epoch that is accepted in one step.
-const MOST_MISSED: u64 = 1 << 32;
+const MAX_EPOCH_JUMP: u64 = 1 << 32;
 
 /// Delay before a failed save is retried.
-const SAVE_AGAIN_MS: u64 = 5000;
+const SAVE_RETRY_MS: u64 = 5000;
 
 impl Sentinel {
     /// Asks the other Sentinels for their opinion while the primary is down, and for their votes during an election.
@@ -50,22 +50,22 @@ impl Sentinel {
             Some(_) => (self.identity.id.clone(), group.failover.epoch),
             None => ("*".to_owned(), self.epoch),
         };
-        let host = self.names.shown(&group.primary.address);
+        let host = self.names.announced_host(&group.primary.address);
         let (port, epoch) = (group.primary.address.port.to_string(), epoch.to_string());
         let waits = group.agreed_down_since.is_none() && now_ms < down_since + SOON_MS;
         let period_ms = if waits { ASK_SOON_MS.min(self.periods.ask_ms) } else { self.periods.ask_ms };
         for sentinel in group.sentinels.values_mut() {
             let opinion = &mut sentinel.opinion;
-            if now_ms > opinion.said_ms + OPINION_PERIODS * self.periods.ask_ms {
+            if now_ms > opinion.replied_ms + OPINION_PERIODS * self.periods.ask_ms {
                 opinion.is_down = false;
                 opinion.leader = None;
             }
             if !opinion.asked_ms.is_none_or(|asked_ms| self.clock.is_due(asked_ms + period_ms)) {
                 continue;
             }
-            let asked = Asked::Opinion { group: group.name.clone(), sentinel: sentinel.name.clone() };
+            let asked = Pending::Opinion { group: group.name.clone(), sentinel: sentinel.name.clone() };
             let words = ["SENTINEL", "is-master-down-by-addr", &host, &port, &epoch, &candidate];
-            if self.ask(sentinel.link, &words, asked) {
+            if self.request(sentinel.link, &words, asked) {
                 opinion.asked_ms = Some(now_ms);
             }
         }
@@ -78,7 +78,7 @@ impl Sentinel {
         let (Some(leader), Some(sentinel)) = (leader.text(), group.sentinels.get_mut(name)) else { return };
         let opinion = &mut sentinel.opinion;
         opinion.is_down = *is_down == 1;
-        opinion.said_ms = self.clock.now_ms;
+        opinion.replied_ms = self.clock.now_ms;
         if is_id(leader) {
             let epoch = u64::try_from(*epoch).unwrap_or(0);
             if opinion.leader_epoch != epoch {
@@ -90,14 +90,14 @@ impl Sentinel {
     }
 
     /// Returns whether `epoch` is plausible. Accepting any number could raise the epoch to a value that others refuse.
-    pub(super) fn believes(&self, epoch: u64) -> bool {
-        epoch <= self.epoch + MOST_MISSED
+    pub(super) fn is_plausible_epoch(&self, epoch: u64) -> bool {
+        epoch <= self.epoch + MAX_EPOCH_JUMP
     }
 
     /// Advances the epoch by the largest allowed step, towards a Sentinel that is too far ahead. Otherwise the two
     /// could never cooperate.
     pub(super) fn catch_up(&mut self, group: &Group) {
-        self.learn_epoch(group, self.epoch + MOST_MISSED);
+        self.learn_epoch(group, self.epoch + MAX_EPOCH_JUMP);
     }
 
     /// Adopts an epoch reported by another Sentinel, if it is newer.
@@ -127,7 +127,7 @@ impl Sentinel {
 
     /// Handles the outcome of a save: pending votes become valid on success, and are withdrawn on failure.
     pub fn saved(&mut self, is_saved: bool) {
-        self.save_again_ms = (!is_saved).then_some(self.clock.now_ms + SAVE_AGAIN_MS);
+        self.save_again_ms = (!is_saved).then_some(self.clock.now_ms + SAVE_RETRY_MS);
         let voted = self.groups.values().filter(|group| !group.has_saved_vote()).map(|group| group.name.clone());
         for name in voted.collect::<Vec<_>>() {
             self.with_group(&name, |sentinel, group| {
@@ -138,16 +138,16 @@ impl Sentinel {
                     group.vote_epoch = group.saved_vote_epoch;
                     sentinel.leave_election(group);
                 }
-                sentinel.tend_group(group);
+                sentinel.monitor_group(group);
             });
         }
     }
 
     /// Tallies the votes in this Sentinel's current election.
-    pub(super) fn count_votes(&self, group: &Group) -> Count {
+    pub(super) fn count_votes(&self, group: &Group) -> Tally {
         let epoch = group.failover.epoch;
         let own = &self.identity.id;
-        let mut count = Count { needed: group.votes_needed(), ..Count::default() };
+        let mut count = Tally { needed: group.votes_needed(), ..Tally::default() };
         let mut votes: Vec<(&str, u64)> = Vec::new();
         if group.vote_epoch >= epoch {
             votes.extend(group.vote.as_deref().map(|leader| (leader, group.vote_epoch)));
@@ -156,7 +156,7 @@ impl Sentinel {
             let opinion = &sentinel.opinion;
             match &opinion.leader {
                 Some(leader) if opinion.leader_epoch >= epoch => votes.push((leader, opinion.leader_epoch)),
-                _ => count.open += usize::from(self.links.get(&sentinel.link).is_some_and(|link| link.is_up())),
+                _ => count.outstanding += usize::from(self.links.get(&sentinel.link).is_some_and(|link| link.is_up())),
             }
         }
         let of = |leader: &str| votes.iter().filter(|(vote, in_epoch)| *vote == leader && *in_epoch == epoch).count();
@@ -169,7 +169,7 @@ impl Sentinel {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct Tally {
     pub needed: usize,
     /// Votes cast in this epoch or a later one.
     pub given: usize,
@@ -177,5 +177,5 @@ pub struct Count {
     /// Votes for the strongest other candidate.
     pub best_other: usize,
     /// Connected Sentinels that have not answered yet.
-    pub open: usize,
+    pub outstanding: usize,
 }

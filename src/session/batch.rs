@@ -31,7 +31,7 @@ pub struct Origin {
     /// Whether the keys that the command reads are tracked for client-side caching.
     pub tracks: bool,
     /// Whether the command comes from this node's primary.
-    pub applied: bool,
+    pub from_primary: bool,
     /// Whether the client is heavy, so that commands of light clients may overtake this one.
     pub heavy: bool,
     pub routing: Routing,
@@ -52,7 +52,7 @@ pub struct Request {
     bytes: u32,
     first_span: usize,
     spans: u32,
-    first_big: usize,
+    first_large_arg: usize,
 }
 
 /// The result of executing a request.
@@ -69,7 +69,7 @@ pub struct Response {
     /// Whether the request is waiting for a lock, so that its reply comes in a later batch.
     pub deferred: bool,
     /// Whether the reply reveals writes that are not on disk yet and must wait for the fsync.
-    pub tells_of_unsaved: bool,
+    pub reply_needs_fsync: bool,
 }
 
 /// Marks a batch as one MULTI block, which runs completely or not at all.
@@ -83,7 +83,7 @@ pub struct Block {
 pub enum Verdict {
     Runs,
     /// A watched key has changed.
-    Broken,
+    WatchFailed,
     /// The node's state forbids the block. Holds the error for EXEC.
     Refused(Error),
 }
@@ -92,7 +92,7 @@ pub enum Verdict {
 pub struct Batch {
     data: Vec<u8>,
     spans: Vec<Span>,
-    bigs: Vec<Bytes>,
+    large_args: Vec<Bytes>,
     pub requests: Vec<Request>,
     pub replies: Out,
     pub responses: Vec<Response>,
@@ -102,12 +102,12 @@ pub struct Batch {
 }
 
 /// A batch whose buffers have grown beyond this is not kept for reuse.
-const KEEP_BYTES: usize = 256 * 1024;
+const MAX_REUSED_BYTES: usize = 256 * 1024;
 
 impl Batch {
     /// Appends a command and returns the size of its arguments in bytes. `slot` is the slot of its key, if known.
     pub fn push(&mut self, origin: Origin, command: CommandId, args: &Args<'_>, slot: Option<u16>) -> usize {
-        let (first_byte, first_span, first_big) = (self.data.len(), self.spans.len(), self.bigs.len());
+        let (first_byte, first_span, first_big) = (self.data.len(), self.spans.len(), self.large_args.len());
         if let Some(frame) = args.frame() {
             let (_, spans, _) = args.parts();
             self.data.extend_from_slice(frame);
@@ -116,8 +116,8 @@ impl Batch {
             for i in 0..args.len() {
                 match args.separate(i) {
                     Some(big) => {
-                        self.spans.push(Span::separate(self.bigs.len() - first_big));
-                        self.bigs.push(big.clone());
+                        self.spans.push(Span::separate(self.large_args.len() - first_big));
+                        self.large_args.push(big.clone());
                     }
                     None => {
                         let arg = args.get(i);
@@ -138,9 +138,9 @@ impl Batch {
             bytes: (self.data.len() - first_byte) as u32,
             first_span,
             spans: args.len() as u32,
-            first_big,
+            first_large_arg: first_big,
         });
-        self.data.len() - first_byte + self.bigs[first_big..].iter().map(Bytes::len).sum::<usize>()
+        self.data.len() - first_byte + self.large_args[first_big..].iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Returns the size of the arguments, excluding large ones that are stored separately.
@@ -151,7 +151,7 @@ impl Batch {
     /// Returns the memory that the batch holds, including large arguments.
     pub fn held_bytes(&self) -> usize {
         let spans = self.spans.len() * size_of::<Span>();
-        self.data.len() + spans + self.bigs.iter().map(Bytes::len).sum::<usize>()
+        self.data.len() + spans + self.large_args.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Returns whether the batch belongs to heavy clients. Heavy and light clients never share a batch.
@@ -172,7 +172,7 @@ impl Batch {
         if request.framed {
             return Args::framed(data, spans);
         }
-        Args::new(data, spans, &self.bigs[request.first_big..])
+        Args::new(data, spans, &self.large_args[request.first_large_arg..])
     }
 
     /// Calls `execute` for each request in `which`. It must write one reply and return the result. All earlier requests
@@ -199,12 +199,12 @@ impl Batch {
 
     /// Empties the batch for reuse. Returns `None` if it has grown too large to keep.
     pub fn recycle(mut self: Box<Batch>) -> Option<Box<Batch>> {
-        if self.data.capacity() + self.replies.buf.capacity() > KEEP_BYTES {
+        if self.data.capacity() + self.replies.buf.capacity() > MAX_REUSED_BYTES {
             return None;
         }
         self.data.clear();
         self.spans.clear();
-        self.bigs.clear();
+        self.large_args.clear();
         self.requests.clear();
         self.replies.clear();
         self.responses.clear();
@@ -224,7 +224,7 @@ mod tests {
     type Carried<'a> = (Option<&'a [u8]>, Vec<&'a [u8]>);
 
     #[test]
-    fn requests_carry_what_their_clients_sent() {
+    fn requests_preserve_frames_and_arguments() {
         let origin = Origin {
             socket: SocketId { index: 0, generation: 0 },
             sequence: 0,
@@ -233,7 +233,7 @@ mod tests {
             touches: true,
             tracks: false,
             routing: Routing::default(),
-            applied: false,
+            from_primary: false,
             heavy: false,
         };
         let frames: [&[u8]; 2] = [b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\n12\r\n", b"*2\r\n$3\r\nGET\r\n$1\r\nb\r\n"];

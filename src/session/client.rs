@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::batch::Origin;
-use super::limits::{REPLIES_WAITING, REQUESTED_BYTES};
+use super::limits::{MAX_PENDING_REPLIES, MAX_IN_FLIGHT_BYTES};
 use super::multi::{Multi, Running};
 use super::placement::Placement;
 use super::query_buffer::QueryBuffer;
@@ -14,11 +14,11 @@ use super::usage::Usage;
 use super::{Routing, Session};
 use crate::acl::Users;
 use crate::base::memory::Uncounted;
-use crate::commands::blocking::AtTimeout;
+use crate::commands::blocking::TimeoutReply;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::replication::ReplicaCapabilities;
-use crate::net::Ends;
+use crate::net::Endpoints;
 use crate::resp::parser::Parser;
 use crate::resp::{Mark, Out, OwnedArgs};
 use crate::runtime::{ExecutorId, SocketId};
@@ -109,8 +109,8 @@ pub struct ReplyStart {
 }
 
 /// A client's identity and connection metadata.
-pub struct About {
-    pub ends: Ends,
+pub struct Identity {
+    pub ends: Endpoints,
     /// The path of the Unix socket that the client connected through.
     pub unix_path: Option<String>,
     pub name: String,
@@ -136,7 +136,7 @@ pub struct Traffic {
 
 /// A client's MULTI and WATCH state.
 #[derive(Default)]
-pub struct Block {
+pub struct MultiState {
     /// The commands queued for EXEC.
     pub queued: Option<Box<Multi>>,
     /// The block that EXEC is running.
@@ -159,18 +159,18 @@ pub struct Blocked {
     /// The range of arguments that name the awaited keys.
     pub keys: Range<usize>,
     pub until_ms: Option<u64>,
-    pub at_timeout: AtTimeout,
+    pub at_timeout: TimeoutReply,
     /// The index of an argument that names an additional key, which is needed when the command is served.
-    pub beside: Option<usize>,
+    pub extra_key: Option<usize>,
     /// The command's ID on the control executor, if it waits there for replica acknowledgements.
-    pub acknowledgements: Option<u64>,
+    pub ack_wait_id: Option<u64>,
     /// The total execution time of the command's attempts so far.
     pub nanoseconds: u64,
 }
 
 /// Which other shards hold back a client's forwarded commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Kept {
+pub enum HeldBackOn {
     #[default]
     Nowhere,
     Everywhere,
@@ -178,12 +178,12 @@ pub enum Kept {
     NotOn(ExecutorId),
 }
 
-impl Kept {
+impl HeldBackOn {
     pub fn is_on(self, shard: ExecutorId) -> bool {
         match self {
-            Kept::Nowhere => false,
-            Kept::Everywhere => true,
-            Kept::NotOn(other) => shard != other,
+            HeldBackOn::Nowhere => false,
+            HeldBackOn::Everywhere => true,
+            HeldBackOn::NotOn(other) => shard != other,
         }
     }
 }
@@ -194,9 +194,9 @@ pub struct Output {
     /// Replies to be sent next.
     pub ready: Out,
     /// Whether the replies in `ready` reveal writes that are not on disk yet and must wait for the fsync.
-    pub tells_of_unsaved: bool,
+    pub reply_needs_fsync: bool,
     /// Replies that are held until everything before the given position is on disk.
-    pub unsaved: Option<Box<(u64, Out)>>,
+    pub awaiting_fsync: Option<Box<(u64, Out)>>,
     /// Output to send after the reply of the running task.
     pub held: Option<Box<Out>>,
     /// Whether the reply to the running command is suppressed.
@@ -210,12 +210,12 @@ pub struct Output {
     /// Whether the client is in the shard's flush list.
     pub queued: bool,
     /// The shards that hold back the client's commands because it is not reading its replies.
-    pub kept: Kept,
+    pub held_back: HeldBackOn,
     /// The time at which the output exceeded the soft limit.
     pub over_soft_limit: Option<Instant>,
     /// Whether invalidations were dropped because the client is not reading. Once it catches up, all its keys are
     /// invalidated.
-    pub missed_changes: bool,
+    pub missed_invalidations: bool,
     /// The memory of eviction notifications for this client that have not been sent yet.
     pub uncounted: Uncounted,
     /// Whether a push has exceeded the hard output limit. The client gets no more pushes and is closed at the end of
@@ -227,11 +227,11 @@ pub struct Output {
 pub struct Client {
     pub id: u64,
     pub socket: SocketId,
-    pub about: About,
+    pub identity: Identity,
     pub session: Session,
     pub traffic: Traffic,
     pub placement: Placement,
-    pub block: Block,
+    pub block: MultiState,
     pub output: Output,
     /// The reasons why the next command cannot run yet.
     pub paused_by: PauseReason,
@@ -249,22 +249,22 @@ pub struct Client {
     /// Whether the client has sent a write, so that WAIT has something to wait for.
     pub wrote: bool,
     /// Whether the client has disconnected and is kept only until its MULTI block finishes.
-    pub leaving: bool,
+    pub disconnected: bool,
     /// The PSYNC arguments and capabilities of a client that is about to be handed over as a replica.
-    pub leaves: Option<Box<(OwnedArgs, ReplicaCapabilities)>>,
+    pub replica_handover: Option<Box<(OwnedArgs, ReplicaCapabilities)>>,
 }
 
 impl Client {
     pub fn new(
         id: u64,
         socket: SocketId,
-        ends: Ends,
+        ends: Endpoints,
         unix_path: Option<String>,
         session: Session,
         now_ms: u64,
     ) -> Client {
         let is_ipv6 = ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_ipv6());
-        let about = About {
+        let about = Identity {
             ends,
             unix_path,
             name: String::new(),
@@ -277,28 +277,28 @@ impl Client {
         let output = Output {
             replies: Replies::default(),
             ready: Out::default(),
-            tells_of_unsaved: false,
-            unsaved: None,
+            reply_needs_fsync: false,
+            awaiting_fsync: None,
             held: None,
             muted: false,
             sending_bytes: 0,
             sent_ms: now_ms,
             pipeline_began_ms: None,
             queued: false,
-            kept: Kept::Nowhere,
+            held_back: HeldBackOn::Nowhere,
             over_soft_limit: None,
-            missed_changes: false,
+            missed_invalidations: false,
             uncounted: Uncounted::default(),
             overflowed: false,
         };
         Client {
             id,
             socket,
-            about,
+            identity: about,
             session,
             traffic: Traffic { active_ms: now_ms, ..Traffic::default() },
             placement: Placement::default(),
-            block: Block::default(),
+            block: MultiState::default(),
             output,
             paused_by: PauseReason::default(),
             blocked: None,
@@ -308,15 +308,15 @@ impl Client {
             tracks: false,
             routing: Routing::default().with(Routing::IPV6, is_ipv6),
             wrote: false,
-            leaving: false,
-            leaves: None,
+            disconnected: false,
+            replica_handover: None,
         }
     }
 
     /// Applies backpressure: pauses the client if it has too many commands, or too many bytes, in flight to other
     /// shards.
     pub fn limit_replies(&mut self) {
-        if self.output.replies.len() >= REPLIES_WAITING || self.output.replies.awaited_bytes() >= REQUESTED_BYTES {
+        if self.output.replies.len() >= MAX_PENDING_REPLIES || self.output.replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES {
             self.paused_by.add(PauseReason::REPLIES);
         }
     }
@@ -326,7 +326,7 @@ impl Client {
     /// batch.
     #[inline]
     pub fn is_heavy(&self) -> bool {
-        self.traffic.usage.is_heavy() && !self.session.modes.applies && self.tracking.is_none()
+        self.traffic.usage.is_heavy() && !self.session.modes.from_primary && self.tracking.is_none()
     }
 
     /// Returns the context for the client's next command, on whichever shard it runs.
@@ -339,7 +339,7 @@ impl Client {
             touches: !self.session.no_touch,
             tracks: self.tracks,
             routing: self.routing,
-            applied: self.session.modes.applies,
+            from_primary: self.session.modes.from_primary,
             heavy: self.is_heavy(),
         }
     }
@@ -364,9 +364,9 @@ impl Client {
 
     /// Returns the size of all pending output, in bytes.
     pub fn output_bytes(&self) -> usize {
-        let kept = self.block.running.as_ref().map_or(0, |running| running.later.len());
+        let kept = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());
-        let unsaved = self.output.unsaved.as_ref().map_or(0, |unsaved| unsaved.1.len());
+        let unsaved = self.output.awaiting_fsync.as_ref().map_or(0, |unsaved| unsaved.1.len());
         self.written_bytes() + unsaved + held + self.output.sending_bytes + kept
     }
 
@@ -384,7 +384,7 @@ impl Client {
         }
         match &mut self.block.running {
             // The EXEC reply is only partly written, so the message must wait.
-            Some(running) if self.session.modes.in_block => running.later.append(message),
+            Some(running) if self.session.modes.in_block => running.deferred_pushes.append(message),
             _ => self.output.ready.append(message),
         }
         self.output.overflowed = hard_limit > 0 && self.output_bytes() as u64 > hard_limit;
@@ -393,16 +393,16 @@ impl Client {
 
     /// Returns the peer address as Redis prints it: `ip:port`, or `path:0` for a Unix socket.
     pub fn address(&self) -> String {
-        self.shown(self.about.ends.peer)
+        self.format_address(self.identity.ends.peer)
     }
 
     /// Returns the local address in the same format as [`Client::address`].
     pub fn local_address(&self) -> String {
-        self.shown(self.about.ends.local)
+        self.format_address(self.identity.ends.local)
     }
 
-    fn shown(&self, address: Option<SocketAddr>) -> String {
-        match (address, &self.about.unix_path) {
+    fn format_address(&self, address: Option<SocketAddr>) -> String {
+        match (address, &self.identity.unix_path) {
             (Some(address), _) => address.to_string(),
             (None, Some(path)) => format!("{path}:0"),
             (None, None) => "?:0".into(),
@@ -411,7 +411,7 @@ impl Client {
 
     /// Restores the state of a new connection, for RESET.
     pub fn reset(&mut self, users: &Users) {
-        self.about.name.clear();
+        self.identity.name.clear();
         // As in Redis, RESET ends CLIENT REPLY OFF and gets a reply, unless CLIENT REPLY SKIP applies to it.
         self.output.muted &= self.session.reply_mode != ReplyMode::Off;
         self.session = Session { modes: self.session.modes, ..Session::new(users) };

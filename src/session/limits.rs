@@ -2,11 +2,11 @@
 
 /// The maximum number of replies that a connection may await from other shards. At the limit, parsing pauses until half
 /// of them have arrived.
-pub const REPLIES_WAITING: usize = 4096;
+pub const MAX_PENDING_REPLIES: usize = 4096;
 
 /// The maximum size of a connection's commands in flight to other shards, excluding the last command. At the limit,
 /// parsing pauses.
-pub const REQUESTED_BYTES: usize = 512 * 1024;
+pub const MAX_IN_FLIGHT_BYTES: usize = 512 * 1024;
 
 /// Input and output buffers larger than this are not kept for reuse.
 pub const KEEP_BUFFER_BYTES: usize = 64 * 1024;

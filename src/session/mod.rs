@@ -32,7 +32,7 @@ pub struct Modes {
     /// Whether EXEC is running the queued commands.
     pub in_block: bool,
     /// Whether the commands come from the primary's replication stream.
-    pub applies: bool,
+    pub from_primary: bool,
 }
 
 impl Modes {
@@ -75,7 +75,7 @@ pub struct Session<U = Rc<User>> {
     authenticated: bool,
     /// Whether the session has supplied a password, or connected while none was required.
     logged_in: bool,
-    is_checked: bool,
+    needs_acl_check: bool,
     pub no_evict: bool,
     pub no_touch: bool,
     /// The READONLY flag: a replica serves the session's reads instead of redirecting them.
@@ -89,7 +89,7 @@ pub struct Session<U = Rc<User>> {
 
 impl<U> Session<U> {
     fn with_user<V>(&self, user: Option<V>) -> Session<V> {
-        let Session { database, proto, authenticated, logged_in, is_checked, .. } = *self;
+        let Session { database, proto, authenticated, logged_in, needs_acl_check: is_checked, .. } = *self;
         let Session { no_evict, no_touch, read_only, asking, reply_mode, modes, .. } = *self;
         Session {
             database,
@@ -97,7 +97,7 @@ impl<U> Session<U> {
             user,
             authenticated,
             logged_in,
-            is_checked,
+            needs_acl_check: is_checked,
             no_evict,
             no_touch,
             read_only,
@@ -131,7 +131,7 @@ impl Session {
             user: None,
             authenticated: true,
             logged_in: true,
-            is_checked: false,
+            needs_acl_check: false,
             no_evict: false,
             no_touch: false,
             read_only: false,
@@ -143,8 +143,8 @@ impl Session {
 
     /// Creates the session for a new connection.
     pub fn new(users: &Users) -> Session {
-        let mut session = Session { logged_in: users.are_open(), ..Session::internal() };
-        session.set_user(users.default_user().clone(), users.are_open());
+        let mut session = Session { logged_in: users.allows_anonymous(), ..Session::internal() };
+        session.set_user(users.default_user().clone(), users.allows_anonymous());
         session
     }
 
@@ -162,13 +162,13 @@ impl Session {
     /// gets a new password.
     pub fn update_user(&mut self, users: &Users) {
         if let Some(user) = self.user.as_ref().and_then(|user| users.get(user.name().as_bytes())) {
-            self.set_user(user.clone(), self.logged_in || users.are_open());
+            self.set_user(user.clone(), self.logged_in || users.allows_anonymous());
         }
     }
 
     fn set_user(&mut self, user: Rc<User>, authenticated: bool) {
         self.authenticated = authenticated;
-        self.is_checked = !authenticated || !user.is_unrestricted();
+        self.needs_acl_check = !authenticated || !user.is_unrestricted();
         self.user = Some(user);
     }
 
@@ -184,13 +184,13 @@ impl Session {
     /// Returns whether commands need permission checks, because the session is unauthenticated or its user is
     /// restricted.
     #[inline]
-    pub fn is_checked(&self) -> bool {
-        self.is_checked
+    pub fn needs_acl_check(&self) -> bool {
+        self.needs_acl_check
     }
 
     /// Returns the user if its commands need permission checks.
     #[inline]
     pub fn restricted_user(&self) -> Option<&Rc<User>> {
-        self.user.as_ref().filter(|_| self.is_checked)
+        self.user.as_ref().filter(|_| self.needs_acl_check)
     }
 }

@@ -2,8 +2,8 @@
 
 use super::batch::Batch;
 use super::client::ReplyStart;
-use crate::commands::sort::looks_elsewhere;
-use crate::commands::traits::Traits;
+use crate::commands::sort::uses_pattern_keys;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Handler, Server};
 use crate::journal::log::LogBlock;
 use crate::resp::{Args, Out};
@@ -15,7 +15,7 @@ pub struct Multi {
     pub database: usize,
     /// Whether a command was rejected while queueing, which makes EXEC fail.
     pub failed: bool,
-    pub traits: Traits,
+    pub traits: CombinedFlags,
     pub needs: Needs,
 }
 
@@ -25,9 +25,9 @@ pub enum Needs {
     /// Only the keys that its commands name.
     Keys,
     /// State on the client's own shard.
-    Home,
+    HomeShard,
     /// Replies from other shards while the locks are held.
-    Answers,
+    RemoteReplies,
     /// The whole keyspace.
     Everything,
 }
@@ -35,7 +35,7 @@ pub enum Needs {
 impl Needs {
     pub fn of(command: &Command, args: &Args<'_>) -> Needs {
         match command.handler {
-            Handler::Data(_) if looks_elsewhere(command.name, args) => Needs::Everything,
+            Handler::Data(_) if uses_pattern_keys(command.name, args) => Needs::Everything,
             Handler::Data(_) => Needs::Keys,
             Handler::Server(
                 Server::Echo
@@ -48,7 +48,7 @@ impl Needs {
                 | Server::Spublish
                 | Server::Time
                 | Server::Unwatch,
-            ) => Needs::Home,
+            ) => Needs::HomeShard,
             Handler::Server(
                 Server::Cluster
                 | Server::ClusterScan
@@ -68,7 +68,7 @@ impl Needs {
                 | Server::Scan
                 | Server::SwapDb,
             ) => Needs::Everything,
-            Handler::Server(_) | Handler::Container => Needs::Answers,
+            Handler::Server(_) | Handler::Container => Needs::RemoteReplies,
         }
     }
 }
@@ -78,7 +78,7 @@ pub struct Running {
     pub batch: Box<Batch>,
     pub next: usize,
     /// The combined traits of all commands in the block.
-    pub traits: Traits,
+    pub traits: CombinedFlags,
     /// The transaction that holds the block's locks.
     pub transaction: Option<usize>,
     /// Whether the whole keyspace is locked and remote keys are fetched for a few commands at a time.
@@ -90,7 +90,7 @@ pub struct Running {
     pub is_probing: bool,
     pub started: u64,
     /// Push messages to send after the EXEC reply.
-    pub later: Out,
+    pub deferred_pushes: Out,
     /// The writes that the block propagates.
     pub log: LogBlock,
     /// Set in cluster mode once a block that may write has had to wait.
@@ -121,7 +121,7 @@ impl Multi {
     }
 
     /// Returns the combined traits of all queued commands.
-    pub fn traits(&self) -> Traits {
+    pub fn traits(&self) -> CombinedFlags {
         self.traits
     }
 }

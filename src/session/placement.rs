@@ -18,9 +18,9 @@ const EVEN_GAP: f64 = 0.1;
 const UNEVEN_GAP: f64 = 0.25;
 /// The largest fraction of the load gap between two shards that one move may transfer. A heavier connection would only
 /// reverse the imbalance.
-const MOST_OF_GAP: f64 = 0.75;
+const MAX_GAP_FRACTION: f64 = 0.75;
 /// The maximum number of moves per plan. Further moves wait for the next round.
-pub const MOVES_A_ROUND: usize = 512;
+pub const MAX_MOVES_PER_ROUND: usize = 512;
 
 /// The score lost for a sample on another shard. A sample on the leading shard adds 1, so the score rises only if over
 /// three quarters of the samples agree.
@@ -69,7 +69,7 @@ impl Affinity {
 
 /// The load of an active shard.
 #[derive(Clone, Copy)]
-pub struct CoreState {
+pub struct ShardLoad {
     pub busy: f64,
     pub connections: usize,
 }
@@ -86,16 +86,16 @@ pub struct Candidate<Id> {
 }
 
 /// Returns the connections that shard `own` should move, each with its target shard.
-pub fn plan<Id: Copy>(own: usize, shards: &[CoreState], mut candidates: Vec<Candidate<Id>>) -> Vec<(Id, usize)> {
+pub fn plan<Id: Copy>(own: usize, shards: &[ShardLoad], mut candidates: Vec<Candidate<Id>>) -> Vec<(Id, usize)> {
     let mean_busy = shards.iter().map(|shard| shard.busy).sum::<f64>() / shards.len() as f64;
     let givers = shards.iter().filter(|shard| shard.busy > mean_busy).count();
     let crowd = (givers / (shards.len() - givers).max(1)).max(1) as f64;
-    let mut plan = Plan { own, shards: shards.to_vec(), crowd, moves: Vec::new() };
+    let mut plan = Plan { own, shards: shards.to_vec(), sources_per_target: crowd, moves: Vec::new() };
     if own >= shards.len() {
-        plan.give(&mut candidates, |plan, _| plan.others().min_by_key(|shard| plan.shards[*shard].connections));
+        plan.move_candidates(&mut candidates, |plan, _| plan.others().min_by_key(|shard| plan.shards[*shard].connections));
     } else {
         plan.follow_keys(&mut candidates);
-        plan.share(&mut candidates);
+        plan.even_out_counts(&mut candidates);
         plan.relieve(&mut candidates);
     }
     plan.moves
@@ -104,15 +104,15 @@ pub fn plan<Id: Copy>(own: usize, shards: &[CoreState], mut candidates: Vec<Cand
 struct Plan<Id> {
     own: usize,
     /// The projected shard loads after `moves`.
-    shards: Vec<CoreState>,
+    shards: Vec<ShardLoad>,
     /// The number of shards likely to choose the same target in this round.
-    crowd: f64,
+    sources_per_target: f64,
     moves: Vec<(Id, usize)>,
 }
 
 impl<Id: Copy> Plan<Id> {
     fn follow_keys(&mut self, candidates: &mut Vec<Candidate<Id>>) {
-        self.give(candidates, |plan, candidate| {
+        self.move_candidates(candidates, |plan, candidate| {
             let home = candidate.home.filter(|home| *home != plan.own && *home < plan.shards.len())?;
             // In this case the home shard's load is mostly this connection's commands, and moving removes the
             // cross-shard hops.
@@ -121,10 +121,10 @@ impl<Id: Copy> Plan<Id> {
         });
     }
 
-    fn share(&mut self, candidates: &mut Vec<Candidate<Id>>) {
+    fn even_out_counts(&mut self, candidates: &mut Vec<Candidate<Id>>) {
         let mean = self.shards.iter().map(|shard| shard.connections).sum::<usize>().div_ceil(self.shards.len());
         let short: Vec<usize> = self.others().filter(|shard| self.shards[*shard].connections * 8 < mean * 7).collect();
-        self.give(candidates, |plan, candidate| {
+        self.move_candidates(candidates, |plan, candidate| {
             if plan.shards[plan.own].connections <= mean || candidate.home == Some(plan.own) {
                 return None;
             }
@@ -140,22 +140,22 @@ impl<Id: Copy> Plan<Id> {
         candidates.retain(|candidate| candidate.is_settled && candidate.load > 0.0);
         let is_home = |candidate: &Candidate<Id>| candidate.home == Some(self.own);
         candidates.sort_by(|a, b| is_home(a).cmp(&is_home(b)).then(a.load.total_cmp(&b.load)));
-        self.give(candidates, |plan, candidate| {
+        self.move_candidates(candidates, |plan, candidate| {
             let (shard, gap) = plan.idlest()?;
             let is_main_user = candidate.home == Some(plan.own) && plan.shards[plan.own].connections == 1;
-            (!is_main_user && gap > EVEN_GAP && candidate.load <= gap * MOST_OF_GAP).then_some(shard)
+            (!is_main_user && gap > EVEN_GAP && candidate.load <= gap * MAX_GAP_FRACTION).then_some(shard)
         });
     }
 
     /// Moves each candidate for which `target` returns a shard, and leaves the others in the list.
-    fn give(&mut self, candidates: &mut Vec<Candidate<Id>>, target: impl Fn(&Self, &Candidate<Id>) -> Option<usize>) {
+    fn move_candidates(&mut self, candidates: &mut Vec<Candidate<Id>>, target: impl Fn(&Self, &Candidate<Id>) -> Option<usize>) {
         candidates.retain(|candidate| {
-            if self.moves.len() >= MOVES_A_ROUND {
+            if self.moves.len() >= MAX_MOVES_PER_ROUND {
                 return true;
             }
             let Some(to) = target(self, candidate) else { return true };
             self.moves.push((candidate.id, to));
-            self.shards[to].busy += candidate.load * self.crowd;
+            self.shards[to].busy += candidate.load * self.sources_per_target;
             self.shards[to].connections += 1;
             if let Some(own) = self.shards.get_mut(self.own) {
                 own.busy -= candidate.load;
@@ -196,7 +196,7 @@ mod tests {
                 let own = all.iter().enumerate().filter(|(_, connection)| connection.0 == shard);
                 own.map(|(id, &(_, load, home))| Candidate { id, load, home, is_settled: true }).collect()
             };
-            let state = |shard: usize| CoreState {
+            let state = |shard: usize| ShardLoad {
                 busy: (base[shard] + on(shard).iter().map(|candidate| candidate.load).sum::<f64>()).min(1.0),
                 connections: on(shard).len(),
             };
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_follow_the_active_cores() {
+    fn connections_follow_the_active_shards() {
         assert_eq!(settle(&[0.0; 2], &[(2000, 2, 0.0001, None)]), [1000, 1000]);
         assert_eq!(settle(&[0.0; 2], &[(2000, 0, 0.0005, None)]), [1000, 1000]);
         let groups: Vec<_> = (0..15).map(|shard| (64, shard, 0.015, None)).collect();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn light_connections_leave_a_saturated_core() {
+    fn light_connections_leave_a_saturated_shard() {
         assert_eq!(settle(&[0.0; 2], &[(1, 0, 0.95, None), (20, 0, 0.002, None), (21, 1, 0.002, None)]), [1, 41]);
         assert_eq!(settle(&[0.95, 0.0], &[(20, 0, 0.01, None), (20, 1, 0.01, None)]), [0, 40]);
     }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_home_takes_a_clear_majority() {
+    fn a_home_shard_needs_a_clear_majority() {
         let home = |every| {
             (0..999).map(|n| usize::from(n % every != 0)).fold(Affinity::default(), Affinity::with_sample).home()
         };

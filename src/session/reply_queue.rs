@@ -33,7 +33,7 @@ pub struct Replies {
     /// Push messages in the stash, keyed by the sequence number of the reply that they follow.
     pushes: BTreeMap<u32, Vec<Range<Mark>>>,
     /// Whether the queue may contain a key command, as opposed to only PUBLISH replies.
-    awaits_data: bool,
+    awaits_key_command: bool,
     /// The total size of the commands whose replies are pending.
     awaited_bytes: usize,
 }
@@ -83,7 +83,7 @@ impl Replies {
 
     /// Reserves the next slot for a reply from shard `on`, and returns its sequence number.
     pub fn wait(&mut self, on: ExecutorId, muted: bool) -> u32 {
-        self.awaits_data = true;
+        self.awaits_key_command = true;
         self.wait_for_publish(on, muted)
     }
 
@@ -94,7 +94,7 @@ impl Replies {
     }
 
     /// Adds `weight` bytes to the request size of the most recently reserved slot.
-    pub fn weigh(&mut self, weight: usize) {
+    pub fn add_request_bytes(&mut self, weight: usize) {
         if let Some(Slot::Waiting { bytes, .. }) = self.slots.back_mut() {
             *bytes += weight;
             self.awaited_bytes += weight;
@@ -115,8 +115,8 @@ impl Replies {
     }
 
     /// Returns whether a reply to a key command may still be pending.
-    pub fn await_data(&self) -> bool {
-        self.awaits_data
+    pub fn awaits_key_command(&self) -> bool {
+        self.awaits_key_command
     }
 
     /// Writes a reply to the stash, after the pending replies.
@@ -133,7 +133,7 @@ impl Replies {
         while self.slots.len() > slots
             && let Some(Slot::Ready { start, .. }) = self.slots.back()
         {
-            self.stash.truncate(since(*start, self.dropped));
+            self.stash.truncate(relative_to(*start, self.dropped));
             self.slots.pop_back();
         }
     }
@@ -177,14 +177,14 @@ impl Replies {
     #[cold]
     fn release_pushes(&mut self, out: &mut Out) {
         for Range { start, end } in self.pushes.remove(&self.head).unwrap_or_default() {
-            out.take_range(&mut self.stash, since(start, self.dropped)..since(end, self.dropped));
+            out.take_range(&mut self.stash, relative_to(start, self.dropped)..relative_to(end, self.dropped));
         }
     }
 
     /// Moves the ready replies at the front into `out`.
     fn release(&mut self, out: &mut Out) {
         while let Some(Slot::Ready { start, end }) = self.slots.front() {
-            let range = since(*start, self.dropped)..since(*end, self.dropped);
+            let range = relative_to(*start, self.dropped)..relative_to(*end, self.dropped);
             // Move large values out instead of copying them. The stash may live long, and would count them as pending
             // output after the client has read them.
             out.take_range(&mut self.stash, range);
@@ -193,7 +193,7 @@ impl Replies {
         if self.slots.is_empty() {
             self.stash.clear();
             self.dropped = Mark::default();
-            self.awaits_data = false;
+            self.awaits_key_command = false;
         } else if self.stash.buf.len() > COMPACT_BYTES {
             self.compact();
         }
@@ -208,7 +208,7 @@ impl Replies {
         let starts = starts.chain(self.pushes.values().filter_map(|pushes| Some(pushes.first()?.start)));
         let oldest = starts.min_by_key(|start| (start.bytes, start.attached)).unwrap_or_else(|| self.stash_end());
         if oldest.bytes - self.dropped.bytes >= self.stash.buf.len() / 2 {
-            self.stash.drop_front(since(oldest, self.dropped));
+            self.stash.drop_front(relative_to(oldest, self.dropped));
             self.dropped = oldest;
         }
     }
@@ -220,7 +220,7 @@ impl Replies {
     }
 
     /// Frees the memory that an idle connection does not need.
-    pub fn shed(&mut self) {
+    pub fn shrink(&mut self) {
         if self.slots.is_empty() {
             *self = Replies { head: self.head, ..Replies::default() };
         }
@@ -228,7 +228,7 @@ impl Replies {
 }
 
 /// Converts an absolute mark to one relative to `dropped`.
-fn since(mark: Mark, dropped: Mark) -> Mark {
+fn relative_to(mark: Mark, dropped: Mark) -> Mark {
     Mark { bytes: mark.bytes - dropped.bytes, attached: mark.attached - dropped.attached }
 }
 
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn large_values_that_have_left_wait_no_more() {
+    fn released_large_values_do_not_count_as_stashed() {
         let value = Bytes::from(vec![b'x'; 20_000]);
         let (mut replies, mut out) = (Replies::default(), Out::default());
         let mut awaited = replies.wait(1, false);

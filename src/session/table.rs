@@ -57,11 +57,11 @@ impl ClientTable {
     /// Iterates over all connections except the session of a primary's stream.
     pub fn iter(&self) -> impl Iterator<Item = &Connection> {
         let connections = self.connections.iter().flatten().map(|connection| &**connection);
-        connections.filter(|connection| !connection.client.session.modes.applies)
+        connections.filter(|connection| !connection.client.session.modes.from_primary)
     }
 
     /// Iterates over a sample of about one in `stride` clients.
-    pub fn every(&self, stride: usize) -> impl Iterator<Item = &Connection> {
+    pub fn sample(&self, stride: usize) -> impl Iterator<Item = &Connection> {
         self.connections.iter().flatten().step_by(stride).map(|connection| &**connection)
     }
 
@@ -87,7 +87,7 @@ impl ClientTable {
 
     /// Schedules the client to be flushed or checked at the end of the tick.
     #[inline]
-    pub fn touch(&mut self, client: &mut Client) {
+    pub fn mark_for_flush(&mut self, client: &mut Client) {
         if !client.output.queued {
             client.output.queued = true;
             self.to_flush.push(client.socket);
@@ -95,7 +95,7 @@ impl ClientTable {
     }
 
     /// Schedules a flush for a client that is currently in the table.
-    pub fn touch_socket(&mut self, socket: SocketId) {
+    pub fn mark_socket_for_flush(&mut self, socket: SocketId) {
         if let Some(connection) = self.get_mut(socket)
             && !std::mem::replace(&mut connection.client.output.queued, true)
         {
@@ -153,15 +153,15 @@ impl ClientTable {
 
     /// Gives the client a recycled output buffer if it has none.
     #[inline]
-    pub fn ready_output(&mut self, client: &mut Client) {
-        provide(&mut self.spare_outputs, client);
+    pub fn ensure_output_buffer(&mut self, client: &mut Client) {
+        assign_spare_buffer(&mut self.spare_outputs, client);
     }
 
     /// Looks up a client for writing, and gives it a recycled output buffer if it has none.
     #[inline]
     pub fn with_output(&mut self, socket: SocketId) -> Option<&mut Client> {
         let client = &mut find(&mut self.connections, socket)?.client;
-        provide(&mut self.spare_outputs, client);
+        assign_spare_buffer(&mut self.spare_outputs, client);
         Some(client)
     }
 
@@ -169,12 +169,12 @@ impl ClientTable {
     #[inline(always)]
     pub fn write(&mut self, client: &mut Client, write: impl FnOnce(&mut Out)) {
         if client.output.replies.is_empty() {
-            self.ready_output(client);
+            self.ensure_output_buffer(client);
             write(&mut client.output.ready);
         } else {
             client.output.replies.stash(write);
         }
-        self.touch(client);
+        self.mark_for_flush(client);
     }
 
     /// Returns an empty buffer, recycled if possible.
@@ -193,7 +193,7 @@ impl ClientTable {
     }
 
     /// Frees half of the spare buffers.
-    pub fn shed(&mut self) {
+    pub fn trim_spare_buffers(&mut self) {
         self.spare_outputs.truncate(self.spare_outputs.len() / 2);
     }
 }
@@ -214,7 +214,7 @@ fn find(connections: &mut [Option<Box<Connection>>], socket: SocketId) -> Option
 }
 
 #[inline]
-fn provide(spare: &mut Vec<Out>, client: &mut Client) {
+fn assign_spare_buffer(spare: &mut Vec<Out>, client: &mut Client) {
     if client.output.ready.buf.capacity() == 0
         && let Some(spare) = spare.pop()
     {

@@ -3,7 +3,7 @@
 //!
 //! A command is checked on its client's shard when it arrives, and again when EXEC runs it or a key unblocks it. A
 //! script's commands are checked where the script runs, against the user as it was when the script arrived there. The
-//! commands of an unrestricted user are not checked (`Session::is_checked`).
+//! commands of an unrestricted user are not checked (`Session::needs_acl_check`).
 
 use std::rc::Rc;
 
@@ -94,7 +94,7 @@ impl Shard {
     ) -> Outcome {
         // The command would run in the wrong database, whose keys were not checked out.
         if database != client.session.database
-            && !client.session.modes.applies
+            && !client.session.modes.from_primary
             && !matches!(self.commands.get(id).handler, Handler::Server(Server::Select))
         {
             return Err(NOT_SELECTED);
@@ -102,7 +102,7 @@ impl Shard {
         let Some(user) = client.session.restricted_user() else { return Ok(()) };
         let request = self.acl_request(id, args, database);
         let Err(denial) = user.check(&request) else { return user.check_sort(&request) };
-        let error = denial.error_in_block();
+        let error = denial.error_at_exec();
         client.traffic.last_command = Some(self.dispatch.exec_id);
         self.deny(Some(io), client, denial, Context::Multi);
         Err(error)
@@ -166,7 +166,7 @@ impl Shard {
             clients.filter(|client| self.is_revoked(client)).map(|client| (client.id, client.socket)).collect();
         self.clients.update_users(&self.access.users);
         for (id, socket) in revoked {
-            self.with_connection(socket, |shard, connection| shard.end(&mut connection.client));
+            self.with_connection(socket, |shard, connection| shard.end_client(&mut connection.client));
             if Some(id) != asking {
                 self.close(io, socket);
             }

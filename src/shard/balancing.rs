@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::fanout::{ask, on_all};
-use super::limits::WEIGHED_A_ROUND;
-use super::processors::Gauge;
+use super::limits::CLIENTS_WEIGHED_PER_ROUND;
+use super::processors::CpuGauge;
 use super::role::Role;
 use super::slot_moves::{Need, add_shards, find_large_slots, move_slots};
 use super::{Shard, ShardIo, Shared, configuration};
-use crate::balance::{Balancer, CoreLoad, Decision, Sample, WARM};
+use crate::balance::{Balancer, LoadMetrics, Decision, Sample, WARM};
 use crate::base::random::random_u64;
 use crate::base::sys;
 use crate::commands::{Error, Outcome};
@@ -45,7 +45,7 @@ const GAUGE_MS: u128 = 1_000;
 /// hypervisor.
 const LONGEST_SLEEP: f64 = 1e-3;
 /// CPU share below which a shard's connections are not inspected.
-const ASLEEP: f64 = 0.01;
+const IDLE_CPU_SHARE: f64 = 0.01;
 /// The number of clients that a replication stream counts as, since it never waits for replies.
 const STREAM_CLIENTS: f64 = 256.0;
 /// Interval between rechecks of large slots. A slot that has shrunk but is still pinned could block a decision.
@@ -79,13 +79,13 @@ struct Reading {
 impl Shard {
     /// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
     /// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
-    fn is_load_telling(&self) -> bool {
+    fn is_load_representative(&self) -> bool {
         let awaits_data = self.role() == (Role::Replica { link_up: false }) && self.key_count() == 0;
         !self.data.snapshots.is_running() && !awaits_data
     }
 
     /// Returns this shard's load since the last call.
-    fn measure_load(&mut self, io: &ShardIo) -> CoreLoad {
+    fn measure_load(&mut self, io: &ShardIo) -> LoadMetrics {
         let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
         let now = Reading {
             uptime: self.shared.started.elapsed(),
@@ -102,8 +102,8 @@ impl Shard {
         let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);
         let parks = per_second(now.parks, last.parks);
         let missing = if busy > WARM { 1.0 - busy - parks * LONGEST_SLEEP } else { 0.0 };
-        let (clients, queued) = if busy > ASLEEP { self.count_clients(elapsed) } else { (0.0, 0.0) };
-        CoreLoad {
+        let (clients, queued) = if busy > IDLE_CPU_SHARE { self.count_clients(elapsed) } else { (0.0, 0.0) };
+        LoadMetrics {
             busy,
             waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed).max(missing),
             commands: (rate(|all| all.commands_processed) - rate(|all| all.nested_commands)).max(0.0),
@@ -121,10 +121,10 @@ impl Shard {
     /// Returns the number of clients active during `within`, and the number waiting for a shard. Both are extrapolated
     /// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
     fn count_clients(&self, within: Duration) -> (f64, f64) {
-        let stride = 1 + self.shared.of(self.id).clients.load(Ordering::Relaxed) / WEIGHED_A_ROUND;
+        let stride = 1 + self.shared.of(self.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
         let since_ms = self.now_ms.saturating_sub(within.as_millis() as u64);
         let (mut in_use, mut queued) = (0, 0);
-        for Connection { client, .. } in self.clients.every(stride) {
+        for Connection { client, .. } in self.clients.sample(stride) {
             let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]
                 .into_iter()
                 .any(|reason| client.paused_by.has(reason));
@@ -148,7 +148,7 @@ struct Driver {
     core: Rc<Core<Shard>>,
     shared: Arc<Shared>,
     balancer: Balancer,
-    gauge: Gauge,
+    gauge: CpuGauge,
     /// Time of the last measurement, or `None` if something has changed since.
     measured: Option<Instant>,
     /// Whether a move required by the configuration stopped halfway.
@@ -178,7 +178,7 @@ async fn follow_load(core: Rc<Core<Shard>>) {
         core,
         shared,
         balancer: Balancer::default(),
-        gauge: Gauge::default(),
+        gauge: CpuGauge::default(),
         measured: None,
         is_unfinished: false,
         mode,
@@ -198,7 +198,7 @@ impl Driver {
         if self.core.with(|shard, _| shard.data.is_loading() || shard.role() == Role::Restoring) {
             return;
         }
-        if self.core.with(|shard, _| shard.newcomers.is_some()) {
+        if self.core.with(|shard, _| shard.pending_shards.is_some()) {
             return self.add_shards().await;
         }
         if self.listening < self.shards() && self.now_ms() >= self.listen_at_ms {
@@ -211,13 +211,13 @@ impl Driver {
         if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
             let active = active.clamp(*allowed.start(), *allowed.end());
             self.balancer = Balancer::default();
-            self.avoid_disturbed_core();
+            self.avoid_disturbed_shard();
             if self.mode == Balance::Yes {
                 self.update_large_slots().await;
             }
             let slots = self.balancer.plan(active, self.shards());
             let decision = Decision { active, slots, reason: "the configuration has changed".into() };
-            self.is_unfinished = !self.carry_out(decision, Need::Required).await;
+            self.is_unfinished = !self.apply_decision(decision, Need::Required).await;
             return;
         }
         match config.balance() {
@@ -229,10 +229,10 @@ impl Driver {
                 }
                 let Some((sample, busy)) = self.sample(measured).await else { return };
                 let slots = self.core.with(|shard, _| shard.slots.clone());
-                if self.core.with(|shard, _| shard.is_load_telling())
+                if self.core.with(|shard, _| shard.is_load_representative())
                     && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
                 {
-                    self.follow(decision).await;
+                    self.try_decision(decision).await;
                     if self.shared.active_shards() != active {
                         self.spread_connections().await;
                     } else {
@@ -305,11 +305,11 @@ impl Driver {
     }
 
     /// Estimates the available CPUs, but only while the node is busy enough for the answer to matter.
-    fn count_processors(&mut self, total: &CoreLoad, elapsed: Option<Duration>) -> Option<f64> {
+    fn count_processors(&mut self, total: &LoadMetrics, elapsed: Option<Duration>) -> Option<f64> {
         let is_warm = total.busy + total.waited >= WARM;
         match elapsed {
             Some(elapsed) if is_warm => self.gauge.used += total.busy * elapsed.as_secs_f64(),
-            _ => self.gauge = Gauge::default(),
+            _ => self.gauge = CpuGauge::default(),
         }
         if is_warm && (!self.balancer.is_settled() || self.gauge.age_ms().is_none_or(|age_ms| age_ms >= GAUGE_MS)) {
             self.gauge.read(&self.shared.processors);
@@ -318,7 +318,7 @@ impl Driver {
     }
 
     /// Attempts the balancer's decision and reports the result back to it.
-    async fn follow(&mut self, mut decision: Decision) {
+    async fn try_decision(&mut self, mut decision: Decision) {
         let is_outdated = self.update_large_slots().await;
         let needed = self.balancer.large_slots().iter().map(|(_, core)| core + 1).max().unwrap_or(0);
         if decision.active < needed && needed >= self.shared.active_shards() {
@@ -332,7 +332,7 @@ impl Driver {
         if decision.active == self.shared.active_shards() && self.core.with(|shard, _| shard.slots == decision.slots) {
             return self.balancer.refused();
         }
-        let has_moved = self.carry_out(decision, Need::Optional).await;
+        let has_moved = self.apply_decision(decision, Need::Optional).await;
         self.balancer.moved(self.now_ms(), has_moved);
     }
 
@@ -346,7 +346,7 @@ impl Driver {
     }
 
     /// Moves slots as decided. Returns whether all of them moved.
-    async fn carry_out(&self, decision: Decision, need: Need) -> bool {
+    async fn apply_decision(&self, decision: Decision, need: Need) -> bool {
         let outcome = move_slots(&self.core, &decision.slots, need).await;
         self.record(decision, &outcome);
         outcome.is_ok()
@@ -361,7 +361,7 @@ impl Driver {
                 format!("{before} to {active} active shards put off: {}", String::from_utf8_lossy(error.message()))
             }
         };
-        let with_slots = self.core.with(|shard, _| shard.slots.cores_in_use());
+        let with_slots = self.core.with(|shard, _| shard.slots.shards_in_use());
         self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
         self.report(text, outcome.is_ok());
     }
@@ -370,7 +370,7 @@ impl Driver {
     fn report(&self, text: String, is_done: bool) {
         self.core.with(|shard, _| {
             let info = &mut shard.balancing.info;
-            *if is_done { &mut info.changes } else { &mut info.put_off } += 1;
+            *if is_done { &mut info.changes } else { &mut info.postponed } += 1;
             if is_done || text != info.last {
                 info!("Rebalancing from {text}");
             }
@@ -387,17 +387,17 @@ impl Driver {
     }
 
     /// Steers new connections away from the shard that isolates a disturbing slot. Returns that shard.
-    fn avoid_disturbed_core(&self) -> Option<usize> {
+    fn avoid_disturbed_shard(&self) -> Option<usize> {
         let slots = self.core.with(|shard, _| shard.slots.clone());
         let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
-        let avoided = isolated.map(|slot| slots.core_of(slot));
+        let avoided = isolated.map(|slot| slots.shard_of(slot));
         self.shared.avoided.store(avoided.unwrap_or(usize::MAX), Ordering::Relaxed);
         avoided
     }
 
     /// Lets the shards from index `first` upward hand off connections. An avoided shard counts as saturated.
     async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
-        if let Some(busy) = self.avoid_disturbed_core().and_then(|core| busy.get_mut(core)) {
+        if let Some(busy) = self.avoid_disturbed_shard().and_then(|core| busy.get_mut(core)) {
             *busy = 1.0;
         }
         let busy: Arc<[f64]> = busy.into();
@@ -412,12 +412,12 @@ impl Driver {
     }
 
     async fn shuffle(&self) {
-        self.avoid_disturbed_core();
+        self.avoid_disturbed_shard();
         let active = self.shared.active_shards();
         let any_shard = || random_u64() as usize % active;
         let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_shard()));
-        let slots = SlotMap::even_over(1 + any_shard(), self.shards()).pinning(pins);
-        self.carry_out(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
+        let slots = SlotMap::even_over(1 + any_shard(), self.shards()).with_pins(pins);
+        self.apply_decision(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
         on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
     }
 }

@@ -40,7 +40,7 @@ impl Call {
             proto: client.session.proto,
             touches,
             tracks: client.tracks,
-            applied: client.session.modes.applies,
+            applied: client.session.modes.from_primary,
             routing: client.routing,
             hash: None,
             visiting: false,

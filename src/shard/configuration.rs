@@ -17,8 +17,8 @@ use std::thread;
 use tracing::{info, warn};
 
 use super::control::Control;
-use super::fanout::{ask, ask_replication, ask_task, on_all};
-use super::growth::{self, Newcomers};
+use super::fanout::{ask, ask_control, ask_task, on_all};
+use super::growth::{self, PendingShards};
 use super::limits::THREAD_POLL;
 use super::listeners::{self, Listeners, NewListeners};
 use super::{Shard, ShardIo, balancing};
@@ -31,19 +31,19 @@ use crate::observe::logging;
 use crate::runtime::task::{Receiver, Sender, Tasks};
 use crate::runtime::{Core, files};
 
-const ENDING: &str = "ERR server is shutting down";
+const SHUTTING_DOWN_REPLY: &str = "ERR server is shutting down";
 
 /// A FIFO lock that serialises configuration changes. Each waiter is a client command or a role change, so their number
 /// is bounded.
 #[derive(Default)]
-pub struct Turns {
+pub struct ConfigLock {
     taken: bool,
     waiting: VecDeque<Sender<()>>,
     /// When the TLS files were last checked for changes; `u64::MAX` during a check.
     tls_checked_ms: u64,
 }
 
-impl Turns {
+impl ConfigLock {
     /// Acquires the lock, or returns a receiver that resolves once the caller holds it.
     fn take(&mut self, tasks: &Tasks) -> Option<Receiver<()>> {
         if !std::mem::replace(&mut self.taken, true) {
@@ -54,7 +54,7 @@ impl Turns {
         Some(receiver)
     }
 
-    fn pass_on(&mut self) {
+    fn release(&mut self) {
         match self.waiting.pop_front() {
             Some(next) => next.send(()),
             None => self.taken = false,
@@ -63,7 +63,7 @@ impl Turns {
 }
 
 /// Runs `work` on the first shard under the configuration lock. Returns `None` only if the process exits first.
-pub(super) async fn in_turn<R, W>(
+pub(super) async fn with_config_lock<R, W>(
     core: &Rc<Core<Shard>>,
     work: impl FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
 ) -> Option<R>
@@ -72,11 +72,11 @@ where
     W: Future<Output = R> + 'static,
 {
     let task = move |core: Rc<Core<Shard>>| async move {
-        if let Some(turn) = core.with(|shard, _| shard.configuring.take(&core.tasks)) {
+        if let Some(turn) = core.with(|shard, _| shard.config_lock.take(&core.tasks)) {
             turn.await;
         }
         let result = work(core.clone()).await;
-        core.with(|shard, _| shard.configuring.pass_on());
+        core.with(|shard, _| shard.config_lock.release());
         result
     };
     ask_task(core, 0, task).await
@@ -84,12 +84,12 @@ where
 
 /// Runs CONFIG SET, applying all pairs or none. On failure, returns the error reply.
 pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
-    let set = in_turn(core, move |core| async move {
+    let set = with_config_lock(core, move |core| async move {
         let current = core.with(|shard, _| shard.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
         if is_changed("maxclients") {
-            let shards = core.with(|shard, _| shard.newcomers.as_ref().map_or(shard.shards(), Newcomers::shards));
+            let shards = core.with(|shard, _| shard.pending_shards.as_ref().map_or(shard.shards(), PendingShards::shards));
             files::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
         }
         // Reload even if the value is unchanged: the files may have been replaced.
@@ -113,8 +113,8 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
             () => None,
         };
         if let Some(name) = ["appendonly", "dir"].into_iter().find(|name| new.appendonly && is_changed(name)) {
-            let may_log = ask_replication(&core, |answer| Control::MayLog { dir: new.dir.clone(), answer });
-            may_log.await.unwrap_or_else(|| Err(ENDING.to_owned())).map_err(|error| {
+            let may_log = ask_control(&core, |answer| Control::MayLog { dir: new.dir.clone(), answer });
+            may_log.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned())).map_err(|error| {
                 warn!("Unable to turn on AOF: {error}");
                 failure(name, "Unable to turn on AOF. Check server logs.")
             })?;
@@ -133,7 +133,7 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
             balancing::start(&core);
         }
         if is_changed("shards") {
-            core.with(|shard, _| shard.newcomers = newcomers);
+            core.with(|shard, _| shard.pending_shards = newcomers);
         }
         if is_changed("loglevel") {
             logging::set_level(new.loglevel);
@@ -141,32 +141,32 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
         if is_changed("maxmemory") {
             warn_of_lower_limit(&new);
         }
-        spread(&core, new).await;
+        broadcast_config(&core, new).await;
         if let Some(listeners) = listeners {
-            listen_instead(&core, listeners).await;
+            replace_listeners(&core, listeners).await;
         }
         Ok(())
     });
-    set.await.unwrap_or_else(|| Err(ENDING.to_owned()))
+    set.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
 }
 
 /// Opens the configured listeners for newly added shards. The error text is meant for the operator.
 pub(super) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Result<(), String> {
-    let completed = in_turn(core, |core| async move {
+    let completed = with_config_lock(core, |core| async move {
         let config = core.with(|shard, _| shard.config.clone());
         let held = on_all(&core, |_, io| listeners::held(io)).await;
-        listen_instead(&core, listeners::reopen(&config, &held)?).await;
+        replace_listeners(&core, listeners::reopen(&config, &held)?).await;
         Ok(())
     });
-    completed.await.unwrap_or_else(|| Err(ENDING.to_owned()))
+    completed.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
 }
 
 /// Records the node's primary in the configuration.
 pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>) {
-    let noted = in_turn(core, move |core| async move {
+    let noted = with_config_lock(core, move |core| async move {
         let mut new = core.with(|shard, _| Config::clone(&shard.config));
         new.replicaof = primary;
-        spread(&core, new).await;
+        broadcast_config(&core, new).await;
     });
     // `None` means that the process is exiting.
     let _ = noted.await;
@@ -174,11 +174,11 @@ pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>
 
 /// Runs CONFIG REWRITE. On failure, returns the error reply.
 pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
-    let written = in_turn(core, |core| async move {
+    let written = with_config_lock(core, |core| async move {
         let current = core.with(|shard, _| with_users(shard));
         config::rewrite(&current)
     });
-    written.await.unwrap_or_else(|| Err(ENDING.to_owned()))
+    written.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
 }
 
 /// Returns the configuration to write to the file, including the current ACL users.
@@ -194,16 +194,16 @@ impl Shard {
     /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
     pub(super) fn check_tls_files(&mut self) {
         let interval_ms = u64::from(self.config.tls_auto_reload_interval) * 1000;
-        let is_due = interval_ms > 0 && self.now_ms.saturating_sub(self.configuring.tls_checked_ms) >= interval_ms;
+        let is_due = interval_ms > 0 && self.now_ms.saturating_sub(self.config_lock.tls_checked_ms) >= interval_ms;
         if is_due
             && self.id == 0
             && self.config.tls.is_some()
             && let Some((core, tasks)) = self.executor()
         {
-            self.configuring.tls_checked_ms = u64::MAX;
+            self.config_lock.tls_checked_ms = u64::MAX;
             tasks.spawn(async move {
                 reload_tls(&core).await;
-                core.with(|shard, _| shard.configuring.tls_checked_ms = shard.now_ms);
+                core.with(|shard, _| shard.config_lock.tls_checked_ms = shard.now_ms);
             });
         }
     }
@@ -220,12 +220,12 @@ async fn reload_tls(core: &Rc<Core<Shard>>) {
     if loaded.as_ref().zip(before.tls.as_ref()).is_none_or(|(new, old)| new.has_same_files(old)) {
         return;
     }
-    let taken = in_turn(core, move |core| async move {
+    let taken = with_config_lock(core, move |core| async move {
         let mut new = core.with(|shard, _| Config::clone(&shard.config));
         // Otherwise CONFIG SET has loaded them in the meantime.
         if new.tls == before.tls {
             new.tls = loaded;
-            spread(&core, new).await;
+            broadcast_config(&core, new).await;
             info!("TLS certificates reloaded.");
         }
     });
@@ -259,10 +259,10 @@ fn warn_of_lower_limit(new: &Config) {
 }
 
 /// Sends a configuration to every executor and waits until all have applied it.
-pub(super) async fn spread(core: &Rc<Core<Shard>>, new: Config) {
+pub(super) async fn broadcast_config(core: &Rc<Core<Shard>>, new: Config) {
     let config = Arc::new(new);
     let for_control = config.clone();
-    let taken = ask_replication(core, |answer| Control::Configure { config: for_control, answer });
+    let taken = ask_control(core, |answer| Control::Configure { config: for_control, answer });
     on_all(core, move |shard, _| shard.set_config(config.clone())).await;
     taken.await;
 }
@@ -277,11 +277,11 @@ async fn open(core: &Rc<Core<Shard>>, new: &Config, argument: &str, reason: &str
 }
 
 /// Makes each shard accept on its new listeners and close the unwanted ones. Existing connections stay open.
-async fn listen_instead(core: &Rc<Core<Shard>>, new: NewListeners) {
+async fn replace_listeners(core: &Rc<Core<Shard>>, new: NewListeners) {
     let NewListeners { opened, wanted } = new;
     let wanted = Arc::new(wanted);
     let take = |own: Listeners, wanted: Arc<Vec<_>>| {
-        move |_: &mut Shard, io: &mut ShardIo| listeners::listen_instead(io, own, &wanted)
+        move |_: &mut Shard, io: &mut ShardIo| listeners::replace_listeners(io, own, &wanted)
     };
     let taken: Vec<_> =
         opened.into_iter().enumerate().map(|(shard, own)| ask(core, shard, take(own, wanted.clone()))).collect();

@@ -9,7 +9,7 @@ use super::{Shard, ShardIo};
 use crate::base::clock;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::{CommandId, Commands};
-use crate::commands::sort::looks_elsewhere;
+use crate::commands::sort::uses_pattern_keys;
 use crate::commands::{Command, Error, Flags, Handler, Outcome, Server, keys};
 use crate::config::Config;
 use crate::keyspace::ExpiryMode;
@@ -66,7 +66,7 @@ pub(super) struct Dispatch {
     routes: Vec<Route>,
     pub exec_id: CommandId,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
-    pub most_reply_bytes: usize,
+    pub max_reply_bytes: usize,
     /// Reusable buffer for commands parsed ahead.
     lookahead: Option<Box<Lookahead>>,
     /// When the warning about HTTP requests was last logged.
@@ -78,14 +78,14 @@ impl Dispatch {
         Dispatch {
             routes: Route::table(commands),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
-            most_reply_bytes: most_reply_bytes(config),
+            max_reply_bytes: max_reply_bytes(config),
             lookahead: None,
             http_logged_ms: 0,
         }
     }
 
     pub fn configure(&mut self, config: &Config) {
-        self.most_reply_bytes = most_reply_bytes(config);
+        self.max_reply_bytes = max_reply_bytes(config);
     }
 
     #[inline]
@@ -99,9 +99,9 @@ const DEBUG_NOT_ALLOWED: Error = Error::text(
 );
 /// Returns whether this is a publish that can skip the barrier. It may follow publishes still in flight, since each
 /// shard receives them in order.
-fn overtakes_none(client: &Client, command: &Command) -> bool {
+fn may_skip_barrier(client: &Client, command: &Command) -> bool {
     matches!(command.handler, Handler::Server(Server::Publish | Server::Spublish))
-        && !client.output.replies.await_data()
+        && !client.output.replies.awaits_key_command()
 }
 
 impl Shard {
@@ -278,7 +278,7 @@ impl Shard {
     fn request_limits(&self, client: &Client) -> Limits {
         Limits {
             // Accept any length that the primary has accepted.
-            max_bulk_bytes: if client.session.modes.applies { MAX_STRING_BYTES } else { self.config.max_bulk_bytes() },
+            max_bulk_bytes: if client.session.modes.from_primary { MAX_STRING_BYTES } else { self.config.max_bulk_bytes() },
             max_inline_bytes: self.config.proto_inline_max_size as usize,
             authenticated: client.session.is_authenticated(),
             ..Limits::default()
@@ -288,12 +288,12 @@ impl Shard {
     #[inline]
     fn execute(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>, known: Known) -> Step {
         if client.session.reply_mode == ReplyMode::On {
-            return self.execute_answered(io, client, args, known);
+            return self.check_and_execute(io, client, args, known);
         }
         self.execute_muted(io, client, args)
     }
 
-    pub(super) fn execute_answered(
+    pub(super) fn check_and_execute(
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
@@ -321,13 +321,13 @@ impl Shard {
                 return Step::Done;
             }
         };
-        if (client.session.is_checked() | client.subscribed)
+        if (client.session.needs_acl_check() | client.subscribed)
             && let Err(error) = self.may_run(io, client, id, command, args)
         {
             return self.reject(io, client, id, &error);
         }
         if command.flags.has(Flags::BARRIER) {
-            if !client.output.replies.is_empty() && !overtakes_none(client, command) {
+            if !client.output.replies.is_empty() && !may_skip_barrier(client, command) {
                 client.paused_by.add(PauseReason::BARRIER);
                 return Step::Wait;
             }
@@ -385,12 +385,12 @@ impl Shard {
         slot: Option<u16>,
     ) -> Step {
         match self.place(call.id, args, slot) {
-            Location::Here if self.gates.locks && !self.is_free(call.id, args) => self.defer_here(client, call, args),
+            Location::Here if self.gates.locks && !self.are_keys_unlocked(call.id, args) => self.defer_here(client, call, args),
             Location::Here => self.execute_here(io, client, call, args),
             Location::There(shard) => self.execute_there(io, client, call, shard, args, slot),
-            Location::Many => return self.execute_many(io, client, call, args),
-            Location::Elsewhere => self.sort_elsewhere(client, call.id, args),
-            Location::Blocks if self.gates.locks => return self.execute_many(io, client, call, args),
+            Location::Many => return self.execute_cross_shard(io, client, call, args),
+            Location::Elsewhere => self.sort_across_shards(client, call.id, args),
+            Location::Blocks if self.gates.locks => return self.execute_cross_shard(io, client, call, args),
             Location::Blocks => {
                 let call = Call { blocks: true, ..*call };
                 self.execute_blocking(io, client, &call, args);
@@ -402,7 +402,7 @@ impl Shard {
     #[inline]
     fn place(&mut self, id: CommandId, args: &Args<'_>, slot: Option<u16>) -> Location {
         let slots = &self.slots;
-        if slots.cores() == 1 {
+        if slots.shard_count() == 1 {
             return if matches!(self.dispatch.route(id), Route::Blocking) { Location::Blocks } else { Location::Here };
         }
         let at = |shard: usize| if shard == self.id { Location::Here } else { Location::There(shard) };
@@ -410,19 +410,19 @@ impl Shard {
             Route::Keyless => Location::Here,
             Route::One(index) => {
                 let slot = slot.unwrap_or_else(|| slots::slot_of(args.get(index.into())));
-                at(slots.core_of(slot))
+                at(slots.shard_of(slot))
             }
-            Route::Many if looks_elsewhere(self.commands.get(id).name, args) => Location::Elsewhere,
+            Route::Many if uses_pattern_keys(self.commands.get(id).name, args) => Location::Elsewhere,
             route @ (Route::Many | Route::Blocking) => {
                 let mut first = None;
                 let (mut several, mut first_slot, mut several_slots) = (false, None, false);
-                let has_all = slots.has_all(self.id);
+                let has_all = slots.owns_all_slots(self.id);
                 let found = keys::for_each_key(self.commands.get(id), args, |index| {
                     if has_all && several_slots {
                         return;
                     }
                     let slot = slots::slot_of(args.get(index));
-                    let shard = slots.core_of(slot);
+                    let shard = slots.shard_of(slot);
                     several_slots |= *first_slot.get_or_insert(slot) != slot;
                     several |= *first.get_or_insert(shard) != shard;
                 });
@@ -444,27 +444,27 @@ impl Shard {
     #[inline]
     pub(super) fn execute_here(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) {
         let response = self.run_here(io, client, call, args);
-        self.book_run(client, call.id, args, &response);
+        self.record_run(client, call.id, args, &response);
     }
 
     /// Runs a command on the client's shard, then the key-change hooks.
     #[inline(always)]
     pub(super) fn run_here(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> Response {
         let response = if client.output.replies.is_empty() {
-            self.clients.ready_output(client);
+            self.clients.ensure_output_buffer(client);
             self.run_handler(call, args, &mut client.output.ready)
         } else {
             client.output.replies.stash(|out| self.run_handler(call, args, out))
         };
         client.output.overflowed |= response.too_large && !client.output.muted;
-        client.output.tells_of_unsaved |= response.tells_of_unsaved;
+        client.output.reply_needs_fsync |= response.reply_needs_fsync;
         if call.visiting {
             self.invalidate_borrowed(Some((self.id, client.socket)));
         }
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, Some((self.id, client.socket)));
-            self.tell_late(client);
-            self.hold_back(io, client);
+            self.flush_deferred_pushes(client);
+            self.apply_backpressure(io, client);
         }
         if call.tracks {
             let sequence = client.output.replies.next_sequence().wrapping_sub(1);
@@ -479,7 +479,7 @@ impl Shard {
         let (start, bytes_before) = (out.end(), out.len());
         // The replies of a block count as one reply.
         let max_bytes =
-            if self.data.log.is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.most_reply_bytes);
+            if self.data.log.is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.max_reply_bytes);
         let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
@@ -494,7 +494,7 @@ impl Shard {
         let (outcome, changed) = match refused {
             Ok(()) => {
                 let route = self.dispatch.route(id);
-                self.data.run(call, route, args, Writer::new(out, proto).up_to(max_bytes), self.now_ms)
+                self.data.run(call, route, args, Writer::new(out, proto).with_limit(max_bytes), self.now_ms)
             }
             Err(error) => (Err(error), false),
         };
@@ -502,7 +502,7 @@ impl Shard {
             if changed && !applied && self.role().is_replica() {
                 self.note_own_expiries(call, args);
             }
-            self.rest_expiry_mode();
+            self.reset_expiry_mode();
         }
         if let Err(error) = outcome {
             if result == CallResult::Ok {
@@ -517,19 +517,19 @@ impl Shard {
         if too_large {
             out.truncate(start);
         }
-        let tells_of_unsaved = self.gates.unsaved && !applied && self.tells_of_unsaved(call, args, changed);
+        let reply_needs_fsync = self.gates.unsaved && !applied && self.reply_needs_fsync(call, args, changed);
         let nanoseconds = self.metrics.lap();
-        Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, tells_of_unsaved }
+        Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, reply_needs_fsync }
     }
 
     /// Records statistics for a command that ran on the client's shard, and schedules its reply for sending.
     #[inline(always)]
-    pub(super) fn book_run(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>, response: &Response) {
+    pub(super) fn record_run(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>, response: &Response) {
         self.metrics.record(id, response);
         if self.metrics.observes(response.nanoseconds) {
             self.observe(client, id, args, response.nanoseconds, response.reply_bytes as usize);
         }
-        self.clients.touch(client);
+        self.clients.mark_for_flush(client);
     }
 
     /// Whether a command counts as an access to its keys.
@@ -571,7 +571,7 @@ fn is_http(args: &Args<'_>) -> bool {
     args.is(0, "post") || args.is(0, "host:")
 }
 
-fn most_reply_bytes(config: &Config) -> usize {
+fn max_reply_bytes(config: &Config) -> usize {
     match config.client_output_buffer_limit.normal.hard_bytes {
         0 => usize::MAX,
         bytes => usize::try_from(bytes).unwrap_or(usize::MAX),

@@ -10,7 +10,7 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::rc::Rc;
 
-use super::barrier::NOBODY;
+use super::barrier::NO_CLIENT;
 use super::clients::moves::hold_moves;
 use super::control::Control;
 use super::key_changes::Author;
@@ -19,7 +19,7 @@ use super::transactions::cross_core::Work;
 use super::{Message, Shard, ShardIo};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
 use crate::journal::log::LogBlock;
 use crate::keyspace::ExpiryMode;
@@ -54,7 +54,7 @@ pub struct Call {
     /// Whether it is part of a MULTI block, which already holds all the locks it needs.
     pub locked: bool,
     /// The traits to recheck once the command has its locks. A block is checked as a whole instead.
-    traits: Traits,
+    traits: CombinedFlags,
     /// Whether it depends on the slot map.
     is_routed: Cell<bool>,
     /// The time used for key expiry, if a script called it.
@@ -72,13 +72,13 @@ impl Call {
             database: origin.database.into(),
             proto: origin.proto,
             touches: origin.touches,
-            applied: origin.applied,
+            applied: origin.from_primary,
             routing: origin.routing,
             client_id: 0,
-            socket: NOBODY,
+            socket: NO_CLIENT,
             sender: (from, origin.socket),
             locked: true,
-            traits: Traits::default(),
+            traits: CombinedFlags::default(),
             is_routed: Cell::new(false),
             script_now_ms: Some(now_ms),
             script_log: Cell::new(Some(LogBlock::default())),
@@ -156,8 +156,8 @@ impl Call {
         let traits = self.traits;
         let answer = question(&self.core, shard, move |shard, io, answer| {
             let job = move |shard: &mut Shard, io: &mut ShardIo, locked: Outcome| {
-                let value = locked.and_then(|()| shard.guard(traits)).map(|()| f(shard, io));
-                answer.give(shard, io, value);
+                let value = locked.and_then(|()| shard.check_node_state(traits)).map(|()| f(shard, io));
+                answer.send_from_shard(shard, io, value);
             };
             shard.run_locked(io, &claims, Box::new(job));
         });
@@ -177,7 +177,7 @@ impl Call {
         let mut plan = Plan::new(&self.slots(), self.socket);
         let begin = |shard: &mut Shard, io: &mut ShardIo, sender| {
             keys.for_each(|key| plan.lock(shard.data.keyspace.hasher().hash(key)));
-            shard.begin(io, plan, Work::Task { socket: self.socket, sender, traits: self.traits });
+            shard.begin_transaction(io, plan, Work::Task { socket: self.socket, sender, traits: self.traits });
         };
         self.lock(begin).await
     }
@@ -192,7 +192,7 @@ impl Call {
         let (sender, receiver) = self.core.tasks.oneshot();
         self.here(|shard, io| begin(shard, io, sender));
         let lock = receiver.await.transpose()?;
-        let allowed = self.here(|shard, _| shard.guard(self.traits));
+        let allowed = self.here(|shard, _| shard.check_node_state(self.traits));
         if allowed.is_err() {
             self.unlock(lock);
         }
@@ -207,8 +207,8 @@ impl Call {
     }
 
     /// Returns the maximum reply size, from `client-output-buffer-limit`.
-    pub fn most_reply_bytes(&self) -> usize {
-        self.here(|shard, _| shard.dispatch.most_reply_bytes)
+    pub fn max_reply_bytes(&self) -> usize {
+        self.here(|shard, _| shard.dispatch.max_reply_bytes)
     }
 
     /// Fails a command whose reply would exceed the output limit, and closes its client as if the reply had been
@@ -225,7 +225,7 @@ impl Call {
 
     /// Returns the reply `OK`.
     pub fn ok(&self) -> Result<Out, Error> {
-        written(self.proto, |out| {
+        build_reply(self.proto, |out| {
             out.ok();
             Ok(())
         })
@@ -233,7 +233,7 @@ impl Call {
 
     /// Returns an integer reply.
     pub fn int(&self, n: i64) -> Result<Out, Error> {
-        written(self.proto, |out| {
+        build_reply(self.proto, |out| {
             out.int(n);
             Ok(())
         })
@@ -248,7 +248,7 @@ pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 
 ) -> impl Future<Output = Option<R>> + use<R, F> {
     question(core, to, |shard, io, answer| {
         let value = f(shard, io);
-        answer.give(shard, io, value);
+        answer.send_from_shard(shard, io, value);
     })
 }
 
@@ -283,20 +283,20 @@ where
         let Some((core, tasks)) = shard.executor() else { return };
         tasks.spawn(async move {
             let value = work(core.clone()).await;
-            core.with(|shard, io| answer.give(shard, io, value));
+            core.with(|shard, io| answer.send_from_shard(shard, io, value));
         });
     })
 }
 
 /// Queries the control executor, which may answer immediately or later. Yields `None` if the process exits first.
-pub fn ask_replication<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
+pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
     core: &Rc<Core<Shard>>,
     question: F,
 ) -> impl Future<Output = Option<R>> + use<R, F> {
     let answer = core.with(|shard, io| {
         let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
         let answer = Answer { shard: shard.id, token: shard.questions.insert(sender), of: PhantomData };
-        shard.tell_replication(io, question(answer));
+        shard.send_to_control(io, question(answer));
         receiver
     });
     async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
@@ -315,7 +315,7 @@ impl<R: Send + 'static> Answer<R> {
     }
 
     /// Answers from a shard. If that shard asked the question, delivers directly, since no executor posts to itself.
-    fn give(self, shard: &mut Shard, io: &mut ShardIo, value: R) {
+    fn send_from_shard(self, shard: &mut Shard, io: &mut ShardIo, value: R) {
         if self.shard == shard.id {
             shard.on_answer(self.token, Box::new(value));
         } else {
@@ -342,7 +342,7 @@ impl Shard {
     /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
     pub(super) fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
         let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
-        reply.len() > self.dispatch.most_reply_bytes.saturating_sub(before)
+        reply.len() > self.dispatch.max_reply_bytes.saturating_sub(before)
     }
 
     /// Runs a call's closure on this shard. In a block, expired keys are hidden but not removed: the block may have
@@ -362,7 +362,7 @@ impl Shard {
         self.now_ms = now_ms.unwrap_or(real_ms);
         let result = f(self, io);
         self.now_ms = real_ms;
-        self.rest_expiry_mode();
+        self.reset_expiry_mode();
         result
     }
 
@@ -373,7 +373,7 @@ impl Shard {
         }
     }
 
-    pub fn tell_replication(&self, io: &mut ShardIo, what: Control) {
+    pub fn send_to_control(&self, io: &mut ShardIo, what: Control) {
         io.post(REPLICATION, Message::Control(Box::new(what)));
     }
 
@@ -402,13 +402,13 @@ impl Shard {
             database: client.session.database,
             proto: client.session.proto,
             touches: self.touches(client, id),
-            applied: client.session.modes.applies,
+            applied: client.session.modes.from_primary,
             routing: client.routing,
             client_id: client.id,
             socket: client.socket,
             sender: (self.id, client.socket),
             locked: client.session.modes.in_block,
-            traits: if client.session.modes.applies { Traits::default() } else { Traits::of(self.commands.get(id)) },
+            traits: if client.session.modes.from_primary { CombinedFlags::default() } else { CombinedFlags::of(self.commands.get(id)) },
             is_routed: Cell::new(false),
             script_now_ms: None,
             script_log: Cell::new(None),
@@ -421,7 +421,7 @@ impl Shard {
     }
 
     /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
-    pub(super) fn book_call(&mut self, call: &Call, id: CommandId, outcome: &Result<Out, Error>, started: u64) -> u64 {
+    pub(super) fn record_call(&mut self, call: &Call, id: CommandId, outcome: &Result<Out, Error>, started: u64) -> u64 {
         self.slot_moves.routed_calls -= usize::from(call.is_routed.get());
         let nanoseconds = self.metrics.nanoseconds_since(started);
         let result = if outcome.is_ok() { CallResult::Ok } else { CallResult::Failed };
@@ -435,7 +435,7 @@ impl Shard {
     /// Writes the reply of a finished task and resumes its client.
     fn finish_call(&mut self, io: &mut ShardIo, call: &Call, id: CommandId, outcome: Result<Out, Error>, started: u64) {
         self.slot_moves.calls -= 1;
-        let nanoseconds = self.book_call(call, id, &outcome, started);
+        let nanoseconds = self.record_call(call, id, &outcome, started);
         self.with_connection(call.socket, |shard, connection| {
             let client = &mut connection.client;
             if shard.metrics.observes(nanoseconds) {
@@ -443,29 +443,29 @@ impl Shard {
                 shard.observe(client, id, &call.args(), nanoseconds, reply_bytes);
             }
             let in_block = client.session.modes.in_block;
-            client.output.tells_of_unsaved |= shard.gates.unsaved && shard.commands.get(id).tells_of_data();
+            client.output.reply_needs_fsync |= shard.gates.unsaved && shard.commands.get(id).may_reveal_data();
             if !client.output.muted {
-                shard.clients.ready_output(client);
+                shard.clients.ensure_output_buffer(client);
                 match &outcome {
                     Ok(out) if shard.is_too_large(client, out) => client.output.overflowed = true,
                     Ok(out) => client.output.ready.append(out),
                     Err(error) => Writer::new(&mut client.output.ready, client.session.proto).error(error.message()),
                 }
             }
-            shard.clients.touch(client);
+            shard.clients.mark_for_flush(client);
             if in_block {
                 client.paused_by.remove(PauseReason::TASK);
-                shard.go_on_with_block(io, client);
+                shard.continue_block(io, client);
             } else {
                 client.output.muted = false;
-                shard.release(client, PauseReason::TASK);
+                shard.resume_client(client, PauseReason::TASK);
             }
         });
     }
 }
 
 /// Writes a reply into a buffer of its own.
-pub fn written(proto: Proto, write: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Result<Out, Error> {
+pub fn build_reply(proto: Proto, write: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Result<Out, Error> {
     let mut out = Out::default();
     write(&mut Writer::new(&mut out, proto))?;
     Ok(out)

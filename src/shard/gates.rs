@@ -14,7 +14,7 @@ use super::transactions::multi::{NOT_IN_BLOCK, aborted_by};
 use super::{Shard, ShardIo};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Group, Handler, Outcome};
 use crate::observe::monitor;
 use crate::resp::{Args, Proto};
@@ -41,7 +41,7 @@ pub struct Gates {
     /// The node's role, or the state of its data, may forbid commands.
     pub guarded: bool,
     /// The control executor is lagging, so writers wait.
-    pub behind: bool,
+    pub log_backpressure: bool,
     /// Slots are about to move between shards, so new commands wait.
     pub moving: bool,
     /// `cluster-enabled`: commands may be for another node.
@@ -66,7 +66,7 @@ impl Gates {
             | self.full
             | self.locks
             | self.guarded
-            | self.behind
+            | self.log_backpressure
             | self.moving
     }
 }
@@ -78,17 +78,17 @@ impl Shard {
             monitors: self.monitors.any(),
             tracking: self.caching.clients > 0,
             paused: self.is_paused(),
-            memory_limit: self.has_limit(),
+            memory_limit: self.enforces_maxmemory(),
             full: self.gates.full,
             locks: !self.transactions.locks().is_idle(),
             guarded: self.is_guarded(),
-            behind: self.gates.behind,
+            log_backpressure: self.gates.log_backpressure,
             moving: self.slot_moves.is_on(),
             cluster: self.config.cluster_enabled,
             unsaved: self.config.syncs_always() || self.data.unsaved.is_waited_for(),
         };
         let watches = self.watches_keys();
-        self.data.keyspace.changes.record(watches);
+        self.data.keyspace.changes.set_recording(watches);
     }
 
     /// Runs [`Shard::execute_command`] with the extra checks for the gates that are on.
@@ -102,23 +102,23 @@ impl Shard {
         args: &Args<'_>,
         known: Known,
     ) -> Step {
-        if self.gates.moving && !client.session.modes.applies {
+        if self.gates.moving && !client.session.modes.from_primary {
             self.clients.throttle(client);
             return Step::Wait;
         }
-        let Gates { guarded, paused, behind, full, .. } = self.gates;
+        let Gates { guarded, paused, log_backpressure: behind, full, .. } = self.gates;
         let traits =
-            if guarded | paused | behind | full { self.traits(client, id, command, args) } else { Traits::default() };
+            if guarded | paused | behind | full { self.traits(client, id, command, args) } else { CombinedFlags::default() };
         // A script without flags does not declare whether it writes.
-        let may_write = command.group == Group::Scripting && traits.propagate();
+        let may_write = command.group == Group::Scripting && traits.may_propagate();
         if self.gates.guarded
-            && client.about.follows_redirects
+            && client.identity.follows_redirects
             && let Some(step) = self.redirect_to_primary(io, client, id, traits.flags())
         {
             return step;
         }
         if self.gates.guarded
-            && let Err(error) = self.guard(traits)
+            && let Err(error) = self.check_node_state(traits)
         {
             return self.reject(io, client, id, &error);
         }
@@ -129,7 +129,7 @@ impl Shard {
         if self.gates.paused && self.waits_for_unpause(client, id, traits) {
             return Step::Wait;
         }
-        if self.gates.behind && (may_write || command.flags.has(Flags::WRITE)) {
+        if self.gates.log_backpressure && (may_write || command.flags.has(Flags::WRITE)) {
             self.clients.throttle(client);
             return Step::Wait;
         }
@@ -160,7 +160,7 @@ impl Shard {
         command: &Command,
         args: &Args<'_>,
     ) -> Option<Step> {
-        if client.session.modes.in_multi && !ends_or_spares_block(command) {
+        if client.session.modes.in_multi && !bypasses_multi_queue(command) {
             let outcome = if command.flags.has(Flags::NO_MULTI) {
                 Err(NOT_IN_BLOCK)
             } else {
@@ -187,13 +187,13 @@ impl Shard {
             client.session.reply_mode = ReplyMode::On;
         }
         client.output.muted = true;
-        let step = self.execute_answered(io, client, args, Known::default());
+        let step = self.check_and_execute(io, client, args, Known::default());
         // CLIENT REPLY ON does reply, and so does RESET if replies were off.
         if client.output.muted {
             client.drop_reply(start);
             client.output.muted =
                 client.paused_by.has(PauseReason::WORKING) || client.paused_by.has(PauseReason::BLOCKED);
-            self.tell_late(client);
+            self.flush_deferred_pushes(client);
             if matches!(step, Step::Wait) {
                 client.session.reply_mode = mode;
             }
@@ -234,7 +234,7 @@ impl Shard {
                 client.address()
             );
         }
-        self.end(client);
+        self.end_client(client);
     }
 
     /// Refuses a command before it runs.
@@ -278,14 +278,14 @@ impl Shard {
             return Ok(());
         }
         if self.gates.guarded && !applied {
-            self.guard(Traits::of(self.commands.get(id)))?;
+            self.check_node_state(CombinedFlags::of(self.commands.get(id)))?;
         }
         if self.gates.memory_limit { self.make_room(id) } else { Ok(()) }
     }
 }
 
 /// Returns whether a command runs immediately inside MULTI instead of being queued.
-fn ends_or_spares_block(command: &Command) -> bool {
+fn bypasses_multi_queue(command: &Command) -> bool {
     use crate::commands::Server::{Discard, Exec, Quit, Reset};
     matches!(command.handler, Handler::Server(Discard | Exec | Quit | Reset))
 }

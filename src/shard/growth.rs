@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, TryRecvError};
 
 use super::control::Control;
-use super::fanout::{ask, ask_replication};
+use super::fanout::{ask, ask_control};
 use super::limits::THREAD_POLL;
 use super::role::Role;
 use super::{Hold, Message, Notice, Shard, ShardIo};
@@ -30,12 +30,12 @@ use crate::runtime::{Core, Executors, Links, Members};
 use crate::slots::{SlotMap, SlotSet, Topology};
 use crate::tracking::Mode;
 
-const ENDING: &str = "the server is shutting down";
+const SHUTTING_DOWN_MESSAGE: &str = "the server is shutting down";
 
 /// A request to the main thread.
 pub enum Request {
     /// Start the shards that this configuration adds to `members`, if any. The error text is meant for the operator.
-    Start { config: Arc<Config>, members: Members<Message>, reply: mpsc::Sender<Result<Option<Newcomers>, String>> },
+    Start { config: Arc<Config>, members: Members<Message>, reply: mpsc::Sender<Result<Option<PendingShards>, String>> },
     /// Also wait for these executors when the process exits.
     Joined(Executors),
     /// Wait for all executors to exit.
@@ -43,18 +43,18 @@ pub enum Request {
 }
 
 /// Running executors that wait to join the node.
-pub struct Newcomers {
+pub struct PendingShards {
     pub executors: Executors,
     /// The control executor's links to the new shards. `shard_links` has those of each existing shard.
-    pub replication_links: Links<Message>,
+    pub control_links: Links<Message>,
     pub shard_links: Vec<Links<Message>>,
     /// The channel on which each new shard waits for its initial state.
     pub admissions: Vec<mpsc::Sender<NodeState>>,
     /// The CPUs for the control executor after the change, if executors are pinned.
-    pub replication_cpus: Option<Vec<usize>>,
+    pub control_cpus: Option<Vec<usize>>,
 }
 
-impl Newcomers {
+impl PendingShards {
     /// Returns the node's shard count including the new shards.
     pub(super) fn shards(&self) -> usize {
         self.shard_links.len() + self.admissions.len()
@@ -77,31 +77,31 @@ pub struct NodeState {
     importing: Option<SlotSet>,
     hot_keys: Option<HotKeys>,
     scripts_may_debug: bool,
-    leaves_expired: bool,
+    active_expiry_disabled: bool,
 }
 
 /// Asks the main thread to start the shards that a configuration adds, if any.
-pub(super) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<Newcomers>, String> {
+pub(super) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<PendingShards>, String> {
     let (reply, started) = mpsc::channel();
     let config = Arc::new(config.clone());
     core.with(|shard, io| shard.shared.starter.send(Request::Start { config, members: io.members(), reply }))
-        .map_err(|_| ENDING)?;
+        .map_err(|_| SHUTTING_DOWN_MESSAGE)?;
     loop {
         match started.try_recv() {
             Ok(result) => return result,
             Err(TryRecvError::Empty) => core.tasks.sleep(THREAD_POLL).await,
-            Err(TryRecvError::Disconnected) => return Err(ENDING.into()),
+            Err(TryRecvError::Disconnected) => return Err(SHUTTING_DOWN_MESSAGE.into()),
         }
     }
 }
 
 /// Adds the pending shards to the node. Runs on the first shard while the node is quiesced.
 pub(super) async fn admit(core: &Rc<Core<Shard>>) {
-    let Some(newcomers) = core.with(|shard, _| shard.newcomers.take()) else { return };
-    let slots = core.with(|shard, _| shard.slots.with_cores(newcomers.shards()));
-    let Newcomers { executors, replication_links: links, shard_links, admissions, replication_cpus: cpus } = newcomers;
+    let Some(newcomers) = core.with(|shard, _| shard.pending_shards.take()) else { return };
+    let slots = core.with(|shard, _| shard.slots.with_shard_count(newcomers.shards()));
+    let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = newcomers;
     // The answer arrives after all orders that the control executor sent only to the old shards.
-    ask_replication(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
+    ask_control(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
     // The new shards would miss the order to stop.
     if core.with(|shard, _| shard.shared.stopping.load(Ordering::SeqCst)) {
         return;
@@ -127,16 +127,16 @@ pub(super) async fn admit(core: &Rc<Core<Shard>>) {
 pub fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>) -> bool {
     let Ok(state) = admission.recv() else { return false };
     super::start(core);
-    core.with(|shard, io| shard.take_node_state(io, state));
+    core.with(|shard, io| shard.apply_node_state(io, state));
     true
 }
 
 impl Shard {
     fn add_shards(&mut self, io: &mut ShardIo, links: Links<Message>, slots: SlotMap) {
-        let new = self.shards()..slots.cores();
+        let new = self.shards()..slots.shard_count();
         io.add_links(links);
         self.slots = slots;
-        self.fit_to_shards();
+        self.resize_per_shard_state();
         self.announce_monitors(io);
         for kind in Kind::ALL {
             let names: Arc<[_]> = self.pubsub.registry.all_subscriptions(kind).cloned().collect();
@@ -165,22 +165,22 @@ impl Shard {
             is_shutting_down: self.pauses.is_held_for(Hold::Shutdown),
             topology: self.cluster.topology().clone(),
             importing: self.data.importing.slots.clone(),
-            hot_keys: self.metrics.hot_keys().map(|hot_keys| hot_keys.for_another_core(random_u64())),
+            hot_keys: self.metrics.hot_keys().map(|hot_keys| hot_keys.for_another_shard(random_u64())),
             scripts_may_debug: self.scripts.may_debug,
-            leaves_expired: self.data.upkeep.leaves_expired,
+            active_expiry_disabled: self.data.upkeep.active_expiry_disabled,
         }
     }
 
-    fn take_node_state(&mut self, io: &mut ShardIo, state: NodeState) {
+    fn apply_node_state(&mut self, io: &mut ShardIo, state: NodeState) {
         self.slots = state.slots;
         self.set_config(state.config);
         self.change_users(io, &state.users, None);
         self.replication.primary = state.primary;
-        self.data.turn_log(state.logs_for_stream);
+        self.data.log_for_stream(state.logs_for_stream);
         self.data.log_for_export(state.logs_for_export);
         self.data.snapshots.aborted = state.aborted_snapshot;
         self.data.importing.slots = state.importing;
-        self.data.upkeep.leaves_expired = state.leaves_expired;
+        self.data.upkeep.active_expiry_disabled = state.active_expiry_disabled;
         self.scripts.may_debug = state.scripts_may_debug;
         self.metrics.set_hot_keys(state.hot_keys);
         self.take_topology(io, state.topology);

@@ -33,7 +33,7 @@ pub struct Queue {
     /// Number of light batches in the queue.
     light: usize,
     /// Whether the first batch is the remainder of one that was split because its replies or writes were large.
-    has_rest: bool,
+    has_remainder: bool,
 }
 
 impl Queue {
@@ -42,7 +42,7 @@ impl Queue {
     }
 
     pub fn waits_only_for_slices(&self) -> bool {
-        !self.has_light() && !self.has_rest
+        !self.has_light() && !self.has_remainder
     }
 }
 
@@ -78,7 +78,7 @@ impl HeldBack {
         let mut queue = self.queues.remove(next)?;
         let (from, batch) = (queue.from, queue.batches.pop_front()?);
         queue.light -= usize::from(!batch.is_heavy());
-        queue.has_rest = false;
+        queue.has_remainder = false;
         if queue.batches.is_empty() {
             self.spare = queue.batches;
         } else {
@@ -91,7 +91,7 @@ impl HeldBack {
     pub fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
         let queue = self.queue_for(from, &rest);
         // A batch interrupted by the end of a slice keeps its first responses.
-        queue.has_rest |= rest.responses.is_empty();
+        queue.has_remainder |= rest.responses.is_empty();
         queue.batches.push_front(rest);
     }
 
@@ -99,7 +99,7 @@ impl HeldBack {
     fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut Queue {
         let found = self.queues().position(|queue| queue.from == from);
         let at = found.unwrap_or_else(|| {
-            self.queues.push_back(Queue { from, batches: std::mem::take(&mut self.spare), light: 0, has_rest: false });
+            self.queues.push_back(Queue { from, batches: std::mem::take(&mut self.spare), light: 0, has_remainder: false });
             self.queues.len() - 1
         });
         self.queues[at].light += usize::from(!batch.is_heavy());
@@ -132,7 +132,7 @@ impl Unread {
     }
 
     /// Holds a command back if its client is not reading. Returns whether it did.
-    pub fn take_in(&mut self, from: ExecutorId, request: &Request, args: &Args<'_>) -> bool {
+    pub fn try_hold(&mut self, from: ExecutorId, request: &Request, args: &Args<'_>) -> bool {
         let waiting = self.clients.get_mut(&(from, request.origin.socket));
         waiting.map(|batch| batch.push(request.origin, request.command, args, request.slot)).is_some()
     }

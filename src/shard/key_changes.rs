@@ -5,7 +5,7 @@
 
 use super::clients::caching::Cause;
 use super::{Shard, ShardIo};
-use crate::keyspace::{Change, Changes, EventClass, What};
+use crate::keyspace::{Change, Changes, EventClass, ChangeKind};
 use crate::runtime::{ExecutorId, SocketId};
 use crate::tracking::Place;
 use crate::transaction::checkout::CheckOut;
@@ -51,14 +51,14 @@ impl Shard {
     fn run_hooks(&mut self, io: &mut ShardIo, changes: &Changes, track: impl Fn(&mut Shard, &[u8], Cause)) {
         for (change, key, cause) in with_causes(changes.iter()) {
             match change.what {
-                What::Modified => {
+                ChangeKind::Modified => {
                     self.transactions.note_modified(usize::from(change.db), change.hash);
                     track(self, key, cause);
                     if !self.transactions.waiters().is_empty() {
                         self.key_changed(usize::from(change.db), change.hash);
                     }
                 }
-                What::Event(class, name) => self.publish_event(io, change.db, class, name, key),
+                ChangeKind::Event(class, name) => self.publish_event(io, change.db, class, name, key),
             }
         }
     }
@@ -72,8 +72,8 @@ pub(super) fn with_causes<'a>(
     std::iter::from_fn(move || {
         let (change, key) = notes.next()?;
         let cause = match notes.peek().map(|(next, _)| next.what) {
-            Some(What::Event(EventClass::Expired, _)) => Cause::Expiry,
-            Some(What::Event(EventClass::Evicted, _)) => Cause::Eviction,
+            Some(ChangeKind::Event(EventClass::Expired, _)) => Cause::Expiry,
+            Some(ChangeKind::Event(EventClass::Evicted, _)) => Cause::Eviction,
             _ => Cause::Command,
         };
         Some((change, key, cause))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use crate::session::limits::{KEEP_BUFFER_BYTES, REPLIES_WAITING, REQUESTED_BYTES, SPARE_BUFFERS};
+pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_PENDING_REPLIES, MAX_IN_FLIGHT_BYTES, SPARE_BUFFERS};
 
 /// Maximum commands per connection per turn. The rest waits for the next tick, so that one pipeline cannot delay other
 /// clients.
@@ -43,7 +43,7 @@ pub const OUTBOX_BATCHES: usize = 64;
 
 /// Maximum unreceived messages to another shard while its held-back commands keep running. Each may be an answer of
 /// [`OUTPUT_A_TURN_BYTES`], and a descheduled executor receives none.
-pub const UNTAKEN_ANSWERS: usize = 4;
+pub const MAX_ANSWERS_IN_FLIGHT: usize = 4;
 
 /// Maximum buffered input of a paused client. Beyond it, the socket is not read until the client resumes.
 pub const STALLED_INPUT_BYTES: usize = 64 * 1024;
@@ -60,38 +60,38 @@ pub const UNAUTHENTICATED_OUTPUT_BYTES: usize = 64 * 1024;
 pub const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 
 /// Number of blocked clients checked for a hang-up per housekeeping round.
-pub const HANG_UPS_ASKED: usize = 256;
+pub const HANG_UP_CHECKS_PER_ROUND: usize = 256;
 
 /// Blocked readers served per visit of a stream, in addition to the first. This occupies their shard for some
 /// milliseconds.
-pub const READERS_A_VISIT: usize = 1024;
+pub const READERS_PER_VISIT: usize = 1024;
 
 /// Number of commands whose keys are fetched from other shards together, in a block that has locked everything.
-pub const FETCHED_TOGETHER: usize = 256;
+pub const COMMANDS_PER_FETCH: usize = 256;
 
 /// Maximum keys per shard that a writable replica expires itself. Further keys stay until a client writes to them.
 pub const OWN_EXPIRIES: usize = 1024 * 1024;
 
 /// Entries freed per turn of lazy freeing.
-pub const FREE_A_TURN: usize = 1024;
+pub const FREE_PER_TURN: usize = 1024;
 
 /// Entries, or elements of large collections, examined per turn of memory compaction.
-pub const COMPACT_A_TURN: usize = 256;
+pub const COMPACT_PER_TURN: usize = 256;
 
 /// Maximum age of a shard's published count of evictable keys while memory is within the limit.
-pub const EVICTABLE_TOLD_MS: u64 = 10;
+pub const EVICTABLE_PUBLISH_MS: u64 = 10;
 
 /// Evictions per command, on a shard that holds an even share of the keys.
 pub const EVICTIONS_A_COMMAND: usize = 128;
 /// Evictions per turn of background eviction, on a shard with an even share of the keys: about half a millisecond.
-pub const EVICTIONS_A_TURN: usize = 512;
+pub const EVICTIONS_PER_TURN: usize = 512;
 /// Memory above `maxmemory` at which commands that may allocate wait for eviction.
 pub const OVERSHOOT_BYTES: usize = 1024 * 1024;
 
 /// Maximum keys evicted from the tracking table per tracked read, when it exceeds `tracking-table-max-keys`.
-pub const FORGOTTEN_AT_ONCE: usize = 100;
+pub const TRACKING_EVICTIONS_PER_READ: usize = 100;
 /// Maximum keys evicted from the tracking table per housekeeping round (ten per second): some milliseconds of work.
-pub const FORGOTTEN_IN_BACKGROUND: usize = 2_500;
+pub const TRACKING_EVICTIONS_PER_ROUND: usize = 2_500;
 
 /// Number of subscribers at which sending waits for a tick without new messages, so that each send carries several.
 pub const GATHER_SUBSCRIBERS: usize = 8;
@@ -103,7 +103,7 @@ pub const GATHER_TICKS: u32 = 4;
 pub const MAX_STRING_BYTES: u64 = crate::resp::parser::MAX_BULK_BYTES;
 
 /// Slots whose keys CLUSTER SLOT-STATS counts before it yields. Each covers at most one segment per database.
-pub const SLOTS_COUNTED_A_TURN: u16 = 64;
+pub const SLOTS_COUNTED_PER_TURN: u16 = 64;
 
 /// Bytes of RESTORE commands that MIGRATE serialises per turn. It continues once the target has answered them.
 pub const MIGRATE_BATCH_BYTES: usize = 1 << 20;
@@ -114,14 +114,14 @@ pub const MIGRATE_REPLY_BYTES: usize = 4096;
 pub const MIGRATE_CACHED_LINKS: usize = 64;
 pub const MIGRATE_LINK_IDLE: Duration = Duration::from_secs(10);
 /// Keys of lost slots that a shard removes per tick: a fraction of a millisecond.
-pub const REMOVED_A_STEP: usize = 1024;
+pub const KEYS_REMOVED_PER_STEP: usize = 1024;
 
 /// Output that is held back in a cluster while a MULTI block runs, so that MOVED can replace it if the slot is lost.
 /// A longer reply is sent as it grows, and the loss of the slot then closes the connection.
 pub const TENTATIVE_REPLY_BYTES: usize = 1 << 20;
 /// Maximum messages from a shard that the control executor has not received yet. Beyond it, commands that may publish
 /// to other nodes wait.
-pub const UNTAKEN_FOR_BUS: usize = 64;
+pub const MAX_BUS_MESSAGES_IN_FLIGHT: usize = 64;
 /// Maximum bytes of messages from other nodes that wait for the shards. Further messages are dropped.
 pub const UNDELIVERED_BUS_BYTES: usize = 256 << 20;
 
@@ -144,26 +144,34 @@ pub const BUSY_RETRY: Duration = Duration::from_millis(100);
 pub const BUSY_LOCKS: usize = 32;
 /// Maximum waiting or suspended scripts per shard, including those of disconnected clients. Further scripts are
 /// refused.
-pub const SCRIPTS_UNDER_WAY: usize = 64 * 1024;
+pub const MAX_PENDING_SCRIPTS: usize = 64 * 1024;
 /// Time limit for a client's TLS handshake, during which it counts towards `maxclients`.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
 
 /// How long a connection move waits for the peer, or for queries over all clients, before it is cancelled.
-pub const MOVE_PATIENCE: Duration = Duration::from_millis(5);
+pub const MOVE_STALL_TIMEOUT: Duration = Duration::from_millis(5);
 /// Total time limit of a connection move, including the client's earlier commands.
 pub const MOVE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Cooldown after a move, during which a connection is not moved again for its keys or its load.
-pub const MOVE_REST_MS: u64 = 1000;
+pub const MOVE_COOLDOWN_MS: u64 = 1000;
 /// Connections examined per round of placement. The next round continues after them.
-pub const WEIGHED_A_ROUND: usize = 4096;
+pub const CLIENTS_WEIGHED_PER_ROUND: usize = 4096;
 /// Interval at which a query over all clients checks whether those in transit have arrived.
 pub const TRANSIT_POLL: Duration = Duration::from_micros(100);
 /// Command time between two samples of slot heat and client affinity.
 pub const SAMPLE_PERIOD_US: u32 = 40;
 /// Maximum sample periods that one sample represents: one second.
-pub const PERIODS_A_SAMPLE: u32 = 25_000;
+pub const MAX_PERIODS_PER_SAMPLE: u32 = 25_000;
 /// Maximum buffered samples of slot heat. Further samples are dropped.
 pub const HEAT_SAMPLES: usize = 8192;
 
 /// Interval for polling a thread that loads certificates or starts executors.
 pub const THREAD_POLL: Duration = Duration::from_millis(1);
+
+/// Former name of [`MAX_PENDING_REPLIES`].
+#[deprecated(note = "use `MAX_PENDING_REPLIES`")]
+pub const REPLIES_WAITING: usize = MAX_PENDING_REPLIES;
+
+/// Former name of [`MAX_IN_FLIGHT_BYTES`].
+#[deprecated(note = "use `MAX_IN_FLIGHT_BYTES`")]
+pub const REQUESTED_BYTES: usize = MAX_IN_FLIGHT_BYTES;

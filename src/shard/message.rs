@@ -15,7 +15,7 @@ use super::clients::publish::Publications;
 use super::cluster::BusMessages;
 use super::control::Control;
 use super::orders::Order;
-use super::transactions::blocking::Wish;
+use super::transactions::blocking::WaitRequest;
 use super::transactions::busy::ScriptKind;
 use super::transactions::ready_keys::{ReadyKey, Serving};
 use super::{Shard, ShardIo};
@@ -23,7 +23,7 @@ use crate::acl::Denial;
 use crate::base::memory;
 use crate::commands::replication::ReplicaCapabilities;
 use crate::journal::log::LogBatch;
-use crate::net::Ends;
+use crate::net::Endpoints;
 use crate::pubsub::{Change, Kind};
 use crate::resp::{Out, OwnedArgs};
 use crate::runtime::{Detached, ExecutorId, SocketId};
@@ -32,7 +32,7 @@ use crate::snapshot::Chunk;
 use crate::tracking::{Reader, Settings, Tracker};
 use crate::transaction::checkout::CheckOut;
 use crate::transaction::locks::Ticket;
-use crate::transaction::waiters::{Name, Waiter};
+use crate::transaction::waiters::{KeyId, Waiter};
 use crate::transaction::watch::Watched;
 
 /// A closure that a task runs on another shard.
@@ -63,7 +63,7 @@ pub enum Message {
     /// A client of the sender, to be served here from now on.
     MovedClient(Box<MovedClient>),
     /// Wakes the receiver, as there are invalidations in its [`Inbox`](crate::tracking::Inbox).
-    Changed,
+    InvalidationsPending,
     /// A notification that needs no answer.
     Notice(Box<Notice>),
     /// A question from an administrative task such as INFO. See [`fanout`](super::fanout).
@@ -113,7 +113,7 @@ pub enum Notice {
     /// One client has stopped watching these keys.
     Unwatch(Vec<Watched>),
     /// A client blocks on these keys.
-    Blocked(Vec<Wish>),
+    Blocked(Vec<WaitRequest>),
     /// A client has stopped blocking.
     Unblocked(Waiter),
     /// A blocked command that is being served needs a key of the receiver, too: BLMOVE's destination.
@@ -149,7 +149,7 @@ pub enum Notice {
     Flushed(FlushId),
     /// A client of a writable replica has written a key of the receiver.
     OwnExpiry {
-        name: Name,
+        name: KeyId,
         at_ms: Option<u64>,
     },
     /// Memory is above `maxmemory`, and the receiver has more keys than the sender.
@@ -161,7 +161,7 @@ pub enum Notice {
 /// A connection in transit from a shard to the control executor. It has no receive or send in flight.
 pub struct Handover {
     pub connection: Detached,
-    pub ends: Ends,
+    pub ends: Endpoints,
     pub client_id: u64,
     pub name: String,
     /// The user that it authenticated as.
@@ -180,7 +180,7 @@ pub struct Handover {
 /// A freshly accepted connection.
 pub struct Arrival {
     pub fd: OwnedFd,
-    pub ends: Ends,
+    pub ends: Endpoints,
     /// The token of the listener that accepted it.
     pub listener: u32,
 }
@@ -190,13 +190,13 @@ impl Shard {
         self.receive_invalidations(io);
         match message {
             Message::Requests(batch) => self.on_requests(io, from, batch),
-            Message::Replies(batch) => self.deliver(io, batch),
+            Message::Replies(batch) => self.deliver_replies(io, batch),
             Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
             Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
             Message::CheckIn(checkout) => self.on_check_in(io, checkout),
             Message::Publications(batch) => self.on_publications(io, from, batch),
             Message::Published(batch) => self.on_published(batch),
-            Message::Changed => {}
+            Message::InvalidationsPending => {}
             Message::ReadyKey(offer) => self.on_ready_key(io, offer),
             Message::ReadyKeyBack(offer) => self.on_ready_key_back(io, *offer),
             Message::Connection(arrival) => self.on_arrival(io, *arrival),
@@ -211,27 +211,27 @@ impl Shard {
             }
             Message::Stop => self.stop_serving(io),
         }
-        self.run_unlocked(io);
+        self.run_granted(io);
     }
 
     fn on_notice(&mut self, io: &mut ShardIo, from: ExecutorId, notice: Notice) {
-        let tracker = |socket| Tracker { core: from, socket };
+        let tracker = |socket| Tracker { shard: from, socket };
         match notice {
-            Notice::CancelCheckOut { transaction } => self.end_wait_for_locks(io, from, transaction),
+            Notice::CancelCheckOut { transaction } => self.cancel_check_out(io, from, transaction),
             Notice::LockIsBusy(ticket, kind) => self.mark_busy(ticket, kind),
             Notice::LongScriptsChanged => self.on_long_scripts_changed(io),
             Notice::ScriptDenials(socket, denials) => self.on_script_denials(io, socket, denials),
             Notice::TransactionIsStuck(transaction, kind) => self.on_stuck(io, transaction, kind),
             Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),
-            Notice::Blocked(wishes) => self.enter_waiter(wishes),
+            Notice::Blocked(wishes) => self.register_waiter(wishes),
             Notice::Unblocked(waiter) => self.remove_waiter(waiter),
             Notice::SecondKeyWanted(serving, checkout) => self.hand_out_second_key(io, from, serving, checkout),
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),
-            Notice::StopsReading(socket) => self.batches.keep_commands_of((from, socket)),
+            Notice::StopsReading(socket) => self.batches.hold_commands_of((from, socket)),
             Notice::ReadsAgain(socket) => self.batches.release_commands_of((from, socket)),
-            Notice::Subscriptions { kind, names, change } => self.hear(from, kind, &names, change),
+            Notice::Subscriptions { kind, names, change } => self.on_subscription_change(from, kind, &names, change),
             Notice::BusMessagesDelivered(messages) => drop(messages),
-            Notice::Monitors(count) => self.count_monitors(from, count),
+            Notice::Monitors(count) => self.set_monitor_count(from, count),
             Notice::MonitorLine(line) => self.show_to_monitors(&line),
             Notice::KeysRead { keys, reader } => self.remember_keys(&keys, reader),
             Notice::TracksPrefixes(socket, settings) => self.add_prefixes(tracker(socket), &settings),
@@ -239,7 +239,7 @@ impl Shard {
             Notice::RedirectLost(socket) => self.on_redirect_lost(socket),
             Notice::Flushed(flush) => self.on_flush(flush),
             Notice::OwnExpiry { name, at_ms } => self.note_own_expiry(name, at_ms),
-            Notice::Evict => self.meet_limit(),
+            Notice::Evict => self.enforce_maxmemory(),
             Notice::ReleaseMemory => memory::release(),
         }
     }

@@ -6,12 +6,12 @@
 
 use std::sync::atomic::Ordering;
 
-use super::limits::{HEAT_SAMPLES, PERIODS_A_SAMPLE, SAMPLE_PERIOD_US};
+use super::limits::{HEAT_SAMPLES, MAX_PERIODS_PER_SAMPLE, SAMPLE_PERIOD_US};
 use super::{Shard, Shared};
 use crate::base::clock::{self, TickRate};
 use crate::base::sys::CpuTime;
 use crate::commands::lookup::CommandId;
-use crate::commands::secrets::Shown;
+use crate::commands::secrets::RedactedArgs;
 use crate::commands::{Command, Flags, keys};
 use crate::config::Config;
 use crate::observe::commandlog::{CommandLog, Kind, Sender};
@@ -88,7 +88,7 @@ impl Metrics {
             self.log(kind).set_max_len(max_len as usize);
         }
         self.latency.set_threshold_ms(config.latency_monitor_threshold);
-        self.slots.turn(config.cluster_slot_stats_enabled && (config.cluster_enabled || config.core_endpoints));
+        self.slots.set_enabled(config.cluster_slot_stats_enabled && (config.cluster_enabled || config.core_endpoints));
         self.logged_from_nanoseconds = logged_from_nanoseconds(config);
         self.update_threshold();
         self.stats.set_latency_tracking(if config.latency_tracking {
@@ -99,7 +99,7 @@ impl Metrics {
     }
 
     fn update_threshold(&mut self) {
-        let tracks = self.slots.is_on() || self.hot_keys().is_some_and(HotKeys::is_active);
+        let tracks = self.slots.is_enabled() || self.hot_keys().is_some_and(HotKeys::is_active);
         self.observed_from_nanoseconds = if tracks { 0 } else { self.logged_from_nanoseconds };
         self.renew_budget();
     }
@@ -115,7 +115,7 @@ impl Metrics {
         let until_next = SAMPLE_PERIOD_NANOSECONDS - overdue.rem_euclid(SAMPLE_PERIOD_NANOSECONDS);
         self.budget_nanoseconds = threshold.min(until_next);
         *after = until_next - self.budget_nanoseconds;
-        periods.clamp(0, PERIODS_A_SAMPLE.into()) as u32 * SAMPLE_PERIOD_US
+        periods.clamp(0, MAX_PERIODS_PER_SAMPLE.into()) as u32 * SAMPLE_PERIOD_US
     }
 
     pub fn log(&mut self, kind: Kind) -> &mut CommandLog {
@@ -234,20 +234,20 @@ impl Shard {
             [(Kind::Slow, nanoseconds / 1000), (Kind::LargeRequest, request_bytes), (Kind::LargeReply, reply_bytes)];
         for (kind, value) in measured {
             let log = self.metrics.log(kind);
-            if log.takes(value) && !flags.has(Flags::SKIP_SLOWLOG) {
-                let sender = Sender { addr: &client.address(), name: client.about.name.as_bytes() };
-                log.push(now_s, value, &Shown::of(Some(command), args), sender);
+            if log.should_log(value) && !flags.has(Flags::SKIP_SLOWLOG) {
+                let sender = Sender { addr: &client.address(), name: client.identity.name.as_bytes() };
+                log.push(now_s, value, &RedactedArgs::of(Some(command), args), sender);
             }
         }
         // Only part of a primary's stream passes through here, so none of it is counted.
         if let Some(hot_keys) = &mut self.metrics.hot_keys
             && hot_keys.is_active()
-            && !client.session.modes.applies
+            && !client.session.modes.from_primary
         {
             hot_keys.record(command, args, Cost { nanoseconds, bytes: request_bytes + reply_bytes });
         }
-        if self.metrics.slots.is_on() {
-            let bytes_out = if client.session.modes.applies { 0 } else { reply_bytes };
+        if self.metrics.slots.is_enabled() {
+            let bytes_out = if client.session.modes.from_primary { 0 } else { reply_bytes };
             self.count_for_slot(command, args, Usage { nanoseconds, bytes_in: request_bytes, bytes_out });
         }
         let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
@@ -260,7 +260,7 @@ impl Shard {
             self.metrics.heat.push((slot, sampled_us));
         }
         client.placement.sampled_us.update(|us| us.saturating_add(sampled_us));
-        client.placement.affinity.update(|affinity| affinity.with_sample(self.slots.core_of(slot)));
+        client.placement.affinity.update(|affinity| affinity.with_sample(self.slots.shard_of(slot)));
     }
 
     /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command

@@ -108,14 +108,14 @@ pub struct Shard {
     slot_moves: slot_moves::SlotMoves,
     balancing: balancing::Balancing,
     /// Shards waiting to join the node. Used only on the first shard.
-    newcomers: Option<growth::Newcomers>,
+    pending_shards: Option<growth::PendingShards>,
     /// Serialises configuration changes. Used only on the first shard.
-    configuring: configuration::Turns,
+    config_lock: configuration::ConfigLock,
 }
 
 /// Starts a shard's background tasks once it is installed on its executor.
 pub fn start(core: &Rc<Core<Shard>>) {
-    introduce(core);
+    attach_executor(core);
     data::upkeep::start(core);
     if core.with(|shard, _| shard.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
@@ -126,7 +126,7 @@ pub fn start(core: &Rc<Core<Shard>>) {
 }
 
 /// Gives a shard a handle to its executor.
-fn introduce(core: &Rc<Core<Shard>>) {
+fn attach_executor(core: &Rc<Core<Shard>>) {
     core.with(|shard, _| shard.core = Rc::downgrade(core));
 }
 
@@ -199,26 +199,26 @@ impl Shard {
             questions: Slab::new(),
             slot_moves: Default::default(),
             balancing: Default::default(),
-            newcomers: None,
-            configuring: Default::default(),
+            pending_shards: None,
+            config_lock: Default::default(),
             slots,
             shared,
             config,
             commands,
         };
-        shard.fit_to_shards();
+        shard.resize_per_shard_state();
         shard
     }
 
     /// Sets the role at start-up. `restores` means that data must be loaded from disk before clients are served.
-    pub fn take_first_role(&mut self, restores: bool) {
+    pub fn set_initial_role(&mut self, restores: bool) {
         if restores {
             self.set_role(role::Role::Restoring);
             self.set_loading(role::Loading::Blocking);
         } else {
             // Writes that arrive before the control executor has started must be logged too.
             let role = role::Role::of(&self.config);
-            self.data.turn_log(self.config.appendonly && role == role::Role::Primary);
+            self.data.log_for_stream(self.config.appendonly && role == role::Role::Primary);
             self.set_role(role);
         }
     }
@@ -226,11 +226,11 @@ impl Shard {
     /// Returns the number of shards in the node, active or not.
     #[inline]
     pub fn shards(&self) -> usize {
-        self.slots.cores()
+        self.slots.shard_count()
     }
 
     /// Resizes the components that keep per-shard state.
-    fn fit_to_shards(&mut self) {
+    fn resize_per_shard_state(&mut self) {
         let shards = self.shards();
         self.batches.set_shards(shards);
         self.pubsub.set_shards(shards);
@@ -251,7 +251,7 @@ impl Shard {
         }
         self.config = config;
         self.set_gates();
-        self.meet_limit();
+        self.enforce_maxmemory();
     }
 
     /// Runs `f` with mutable access to both a connection and the shard. Returns `None` if the client is gone.

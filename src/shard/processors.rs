@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::runtime::available_cpus;
 
 /// `USER_HZ`, the unit of `/proc/stat`.
-const TICKS_A_SECOND: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 pub struct Processors {
     cpus: Vec<usize>,
@@ -22,7 +22,7 @@ impl Processors {
 }
 
 #[derive(Default)]
-pub struct Gauge {
+pub struct CpuGauge {
     /// The time and value of the last reading of idle seconds.
     last: Option<(Instant, f64)>,
     /// CPU seconds used by the shards since the last reading.
@@ -31,7 +31,7 @@ pub struct Gauge {
     pub available: Option<f64>,
 }
 
-impl Gauge {
+impl CpuGauge {
     pub fn age_ms(&self) -> Option<u128> {
         self.last.map(|(then, _)| then.elapsed().as_millis())
     }
@@ -55,7 +55,7 @@ fn idle_seconds(stat: &str, cpus: &[usize]) -> Option<f64> {
         cpus.contains(&(cpu as usize)).then_some(idle as f64 + iowait as f64 + steal as f64)
     };
     let each: Vec<f64> = stat.lines().filter_map(idle_ticks).collect();
-    Some(each.iter().sum::<f64>() / TICKS_A_SECOND).filter(|seconds| each.len() == cpus.len() && *seconds > 0.0)
+    Some(each.iter().sum::<f64>() / TICKS_PER_SECOND).filter(|seconds| each.len() == cpus.len() && *seconds > 0.0)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use super::role::{Loading, Role};
 use super::{Shard, Shared};
 use crate::commands::lookup::CommandId;
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Outcome};
 use crate::config::Config;
 use crate::resp::Args;
@@ -53,7 +53,7 @@ impl DiskTrouble {
 }
 
 /// Returns whether a primary accepts writes only while it has enough replicas.
-fn demands_replicas(config: &Config) -> bool {
+fn requires_replicas(config: &Config) -> bool {
     config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0
 }
 
@@ -62,36 +62,36 @@ impl Shard {
     pub(super) fn is_guarded(&self) -> bool {
         self.role().is_replica()
             || self.loading() != Loading::No
-            || demands_replicas(&self.config)
+            || requires_replicas(&self.config)
             || DiskTrouble::of(&self.shared).is_some()
             || self.shared.long_scripts.busy_kind().is_some()
     }
 
     /// Returns the traits to check for a client's command. For EXEC, these combine all commands of the block.
-    pub(super) fn traits(&mut self, client: &Client, id: CommandId, command: &Command, args: &Args<'_>) -> Traits {
+    pub(super) fn traits(&mut self, client: &Client, id: CommandId, command: &Command, args: &Args<'_>) -> CombinedFlags {
         match &client.block.queued {
-            _ if client.session.modes.applies => Traits::default(),
+            _ if client.session.modes.from_primary => CombinedFlags::default(),
             Some(multi) if id == self.dispatch.exec_id => multi.traits(),
             _ => self.scripts.traits(command, args),
         }
     }
 
     /// Returns the combined traits of batched requests, excluding those from the primary.
-    pub(super) fn traits_of(&self, requests: &[Request]) -> Traits {
-        let requests = requests.iter().filter(|request| !request.origin.applied);
-        requests.fold(Traits::default(), |all, request| all.and(Traits::of(self.commands.get(request.command))))
+    pub(super) fn traits_of(&self, requests: &[Request]) -> CombinedFlags {
+        let requests = requests.iter().filter(|request| !request.origin.from_primary);
+        requests.fold(CombinedFlags::default(), |all, request| all.and(CombinedFlags::of(self.commands.get(request.command))))
     }
 
     /// Checks that the node's state allows commands with these traits to run or be queued.
     #[inline(never)]
-    pub(super) fn guard(&self, traits: Traits) -> Outcome {
+    pub(super) fn check_node_state(&self, traits: CombinedFlags) -> Outcome {
         let (has, lacks) = (traits.flags(), traits.lacking());
         let writes = has.has(Flags::WRITE);
         if writes && self.role() == Role::Primary {
             self.disk_trouble()?;
             // The calls of a script are checked in `may_call`, which exempts the busy script itself.
             if !self.data.in_script {
-                self.may_write_beside_scripts()?;
+                self.check_writes_while_busy()?;
             }
         }
         match self.role() {
@@ -125,6 +125,6 @@ impl Shard {
 
     fn has_good_replicas(&self) -> bool {
         let wanted = self.config.min_replicas_to_write as usize;
-        !demands_replicas(&self.config) || self.shared.good_replicas.load(Ordering::Relaxed) >= wanted
+        !requires_replicas(&self.config) || self.shared.good_replicas.load(Ordering::Relaxed) >= wanted
     }
 }

@@ -5,8 +5,8 @@ use super::dispatch::Step;
 use super::held_back::{HeldBack, Queue, Unread};
 use super::key_changes::Author;
 use super::limits::{
-    BATCH_BYTES, BATCH_COMMANDS, HEAVY_BATCHES_WAITING, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES, REPLIES_WAITING,
-    REQUESTED_BYTES, UNTAKEN_ANSWERS,
+    BATCH_BYTES, BATCH_COMMANDS, HEAVY_BATCHES_WAITING, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES, MAX_PENDING_REPLIES,
+    MAX_IN_FLIGHT_BYTES, MAX_ANSWERS_IN_FLIGHT,
 };
 use super::transactions::cross_core::Waiter;
 use super::{Message, Notice, Shard, ShardIo, lookahead};
@@ -16,7 +16,7 @@ use crate::keyspace::KeyHash;
 use crate::resp::{Args, Mark, Out};
 use crate::runtime::REPLICATION;
 use crate::session::batch::{Batch, Origin, Request, Response};
-use crate::session::client::{Client, Kept, PauseReason};
+use crate::session::client::{Client, HeldBackOn, PauseReason};
 use crate::slots;
 use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
@@ -41,7 +41,7 @@ impl Batches {
     }
 
     /// Returns whether no command waits here to be sent or run, except those of clients that are not reading.
-    pub(super) fn are_still(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.outgoing.iter().flatten().all(Option::is_none) && self.held_back.is_empty()
     }
 
@@ -69,7 +69,7 @@ impl Batches {
     }
 
     /// Starts holding back the commands of a client that is not reading its replies.
-    pub(super) fn keep_commands_of(&mut self, client: Author) {
+    pub(super) fn hold_commands_of(&mut self, client: Author) {
         self.unread.begin(client);
     }
 
@@ -82,7 +82,7 @@ impl Batches {
 
 impl Shard {
     /// Runs a command with keys on several shards, by checking the keys out to this shard.
-    pub(super) fn execute_many(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> Step {
+    pub(super) fn execute_cross_shard(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> Step {
         if !client.output.replies.is_empty() {
             client.paused_by.add(PauseReason::BARRIER);
             return Step::Wait;
@@ -107,7 +107,7 @@ impl Shard {
     pub(super) fn defer_here(&mut self, client: &mut Client, call: &Call, args: &Args<'_>) {
         let sequence = client.output.replies.wait(self.id, client.output.muted);
         let batch = self.batch_of(client, call, sequence, args);
-        client.output.replies.weigh(batch.held_bytes());
+        client.output.replies.add_request_bytes(batch.held_bytes());
         self.defer(self.id, batch);
         client.limit_replies();
     }
@@ -129,7 +129,7 @@ impl Shard {
     }
 
     /// Runs a single cross-shard command whose keys have been checked out.
-    pub(super) fn run_alone(&mut self, io: &mut ShardIo, client: &mut Client, batch: &Batch) {
+    pub(super) fn run_checked_out_command(&mut self, io: &mut ShardIo, client: &mut Client, batch: &Batch) {
         let start = client.reply_start();
         self.metrics.begin_command();
         for request in &batch.requests {
@@ -141,15 +141,15 @@ impl Shard {
         if client.blocked.is_none() && std::mem::take(&mut client.output.muted) {
             client.drop_reply(start);
         }
-        self.clients.touch(client);
-        self.release(client, PauseReason::TRANSACTION);
+        self.clients.mark_for_flush(client);
+        self.resume_client(client, PauseReason::TRANSACTION);
     }
 
     /// Builds the call for a batched request. Returns `None` if it is not a data command, which never happens in a
     /// batch.
     pub(super) fn call_of(&self, request: &Request, visiting: bool) -> Option<Call> {
         let Handler::Data(handler) = self.commands.get(request.command).handler else { return None };
-        let Origin { database, proto, touches, tracks, applied, routing, .. } = request.origin;
+        let Origin { database, proto, touches, tracks, from_primary: applied, routing, .. } = request.origin;
         Some(Call {
             id: request.command,
             handler,
@@ -180,7 +180,7 @@ impl Shard {
         let origin = origin_of(client, call, sequence);
         let outgoing = &mut self.batches.outgoing[shard][usize::from(origin.heavy)];
         let batch = outgoing.get_or_insert_with(|| self.batches.spare.pop().unwrap_or_default());
-        client.output.replies.weigh(batch.push(origin, call.id, args, slot));
+        client.output.replies.add_request_bytes(batch.push(origin, call.id, args, slot));
         self.metrics.stats.counters.remote_commands_sent += 1;
         if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
             self.post_batch(io, shard);
@@ -207,7 +207,7 @@ impl Shard {
     pub(super) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
         // Data commands check for full memory themselves.
         let may_wait = self.batches.has_held_back() || self.is_script(&batch);
-        let is_free = self.may_run_others(io) && !(may_wait && self.is_full());
+        let is_free = self.may_run_remote_commands(io) && !(may_wait && self.is_memory_full());
         let may_run = is_free && (!batch.is_heavy() || self.may_run_heavy());
         match self.batches.held_back.arrive(from, batch, may_run) {
             Some(batch) if batch.is_heavy() => drop(self.run_in_slice(io, from, batch)),
@@ -258,7 +258,7 @@ impl Shard {
     /// Runs a block or a postponed command as a unit. Any other waiting commands of its client arrived later.
     pub(super) fn run_whole(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
         if self.waits_for_pause(from, &batch.requests) {
-            return self.put_off(None, from, batch);
+            return self.postpone_batch(None, from, batch);
         }
         if self.gates.locks {
             return self.defer(from, batch);
@@ -270,7 +270,7 @@ impl Shard {
     /// Returns an executed batch to the shard that sent it.
     pub(super) fn answer_batch(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
         if from == self.id {
-            self.deliver(io, batch);
+            self.deliver_replies(io, batch);
         } else {
             io.post(from, Message::Replies(batch));
         }
@@ -308,7 +308,7 @@ impl Shard {
                 rest.push(request.origin, request.command, args, request.slot);
             } else if shard.metrics.command_began() > slice_end {
                 return None;
-            } else if !shard.defers(from, request, args) {
+            } else if !shard.defer_if_needed(from, request, args) {
                 return Some(shard.run_request(io, from, request, args, out));
             }
             Some(Response { end: out.end(), deferred: true, ..Response::default() })
@@ -323,18 +323,18 @@ impl Shard {
     /// Moves a command to a waiting batch if its client is not reading, or if a pause or lock applies, possibly since
     /// the previous command. Returns whether it did.
     #[inline]
-    fn defers(&mut self, from: usize, request: &Request, args: &Args<'_>) -> bool {
-        if !self.batches.unread.is_empty() && self.batches.unread.take_in(from, request, args) {
+    fn defer_if_needed(&mut self, from: usize, request: &Request, args: &Args<'_>) -> bool {
+        if !self.batches.unread.is_empty() && self.batches.unread.try_hold(from, request, args) {
             return true;
         }
         let pauses = self.gates.paused && self.waits_for_pause(from, std::slice::from_ref(request));
-        if !pauses && (!self.gates.locks || self.is_free(request.command, args)) {
+        if !pauses && (!self.gates.locks || self.are_keys_unlocked(request.command, args)) {
             return false;
         }
         let mut waiting = self.batches.take();
         waiting.push(request.origin, request.command, args, request.slot);
         if pauses {
-            self.put_off(None, from, waiting);
+            self.postpone_batch(None, from, waiting);
         } else {
             self.defer(from, waiting);
         }
@@ -343,17 +343,17 @@ impl Shard {
 
     /// Asks other shards to hold or resume a client's commands, depending on its unread output.
     #[cold]
-    pub(super) fn regulate_others(&mut self, io: &mut ShardIo, client: &mut Client) {
+    pub(super) fn regulate_remote_commands(&mut self, io: &mut ShardIo, client: &mut Client) {
         let unread = client.output.ready.len() + client.output.sending_bytes;
         let kept = if !client.paused_by.has(PauseReason::OUTPUT) || client.output.replies.is_empty() {
-            Kept::Nowhere
+            HeldBackOn::Nowhere
         } else if unread > OUTPUT_A_TURN_BYTES {
-            Kept::Everywhere
+            HeldBackOn::Everywhere
         } else {
             // The queued output is waiting for that reply, so its shard must keep running.
-            client.output.replies.first_awaited().map_or(Kept::Everywhere, Kept::NotOn)
+            client.output.replies.first_awaited().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
         };
-        let before = std::mem::replace(&mut client.output.kept, kept);
+        let before = std::mem::replace(&mut client.output.held_back, kept);
         let (here, socket) = (self.id, client.socket);
         for shard in (0..self.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard)) {
             self.notify(
@@ -365,7 +365,7 @@ impl Shard {
     }
 
     /// Pauses a client that sends to other shards if an outbox is full or too many of its replies are outstanding.
-    pub(super) fn hold_back(&mut self, io: &mut ShardIo, client: &mut Client) {
+    pub(super) fn apply_backpressure(&mut self, io: &mut ShardIo, client: &mut Client) {
         if !client.paused_by.has(PauseReason::OUTBOX) && self.is_outbox_full(io) {
             self.clients.throttle(client);
         }
@@ -378,14 +378,14 @@ impl Shard {
 
     /// Returns whether remote commands may run, which requires room for their keyspace events and log entries.
     #[inline]
-    pub(super) fn may_run_others(&self, io: &ShardIo) -> bool {
+    pub(super) fn may_run_remote_commands(&self, io: &ShardIo) -> bool {
         let publishes = self.config.notify_keyspace_events.any();
-        !(self.gates.behind || publishes && self.is_outbox_full(io))
+        !(self.gates.log_backpressure || publishes && self.is_outbox_full(io))
     }
 
     /// Returns whether any held-back batch could run.
     pub(super) fn may_answer_held_back(&self, io: &ShardIo) -> bool {
-        self.batches.held_back.queues().any(|queue| takes_answers(io, queue))
+        self.batches.held_back.queues().any(|queue| has_room_for_answers(io, queue))
     }
 
     /// Runs the held-back batches that delay light clients or a slot move, stopping at the first that does not finish.
@@ -406,10 +406,10 @@ impl Shard {
 
     /// Takes the next held-back batch that is due. Returns `None` under backpressure.
     fn next_held_back(&mut self, io: &ShardIo, is_due: impl Fn(&Queue) -> bool) -> Option<(usize, Box<Batch>)> {
-        if !self.batches.has_held_back() || self.is_outbox_full(io) || self.gates.behind || self.is_full() {
+        if !self.batches.has_held_back() || self.is_outbox_full(io) || self.gates.log_backpressure || self.is_memory_full() {
             return None;
         }
-        self.batches.held_back.take_next(|queue| is_due(queue) && takes_answers(io, queue))
+        self.batches.held_back.take_next(|queue| is_due(queue) && has_room_for_answers(io, queue))
     }
 
     /// Runs a batch's unanswered commands until `run` returns `None`, prefetching their keys in groups.
@@ -420,7 +420,7 @@ impl Shard {
     ) {
         let mut done = batch.responses.len();
         while done < batch.requests.len() && done == batch.responses.len() {
-            let next = self.fetch_ahead(batch, done);
+            let next = self.prefetch_keys(batch, done);
             batch.execute_while(done..next, |request, args, out| run(self, request, args, out));
             done = next;
         }
@@ -428,7 +428,7 @@ impl Shard {
 
     /// Prefetches the keys of the next requests, so that the cache misses overlap. Returns the end of the prefetched
     /// range.
-    fn fetch_ahead(&self, batch: &mut Batch, from: usize) -> usize {
+    fn prefetch_keys(&self, batch: &mut Batch, from: usize) -> usize {
         let next = batch.requests.len().min(from + lookahead::COMMANDS);
         let database = batch.requests[from].origin.database;
         let mut hashes = [KeyHash::default(); lookahead::COMMANDS];
@@ -473,7 +473,7 @@ impl Shard {
         if from == REPLICATION {
             // Normally the client's shard counts a command, but the control executor keeps no command statistics.
             self.metrics.record(call.id, &response);
-            if self.metrics.slots.is_on() {
+            if self.metrics.slots.is_enabled() {
                 self.count_applied_for_slot(call.id, args, response.nanoseconds);
             }
         }
@@ -481,7 +481,7 @@ impl Shard {
     }
 
     /// Passes another shard's replies to the clients that wait for them.
-    pub(super) fn deliver(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
+    pub(super) fn deliver_replies(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
         if !batch.is_heavy() {
             self.fairness.note_light_client();
         }
@@ -504,7 +504,7 @@ impl Shard {
                     let args = batch.args(request);
                     shard.observe(client, request.command, &args, response.nanoseconds, response.reply_bytes as usize);
                 }
-                shard.clients.ready_output(client);
+                shard.clients.ensure_output_buffer(client);
                 let wanted = client.output.replies.answer(
                     request.origin.sequence,
                     &batch.replies,
@@ -512,8 +512,8 @@ impl Shard {
                     &mut client.output.ready,
                 );
                 client.output.overflowed |= response.too_large && wanted;
-                client.output.tells_of_unsaved |= response.tells_of_unsaved;
-                shard.replied_remotely(client);
+                client.output.reply_needs_fsync |= response.reply_needs_fsync;
+                shard.on_remote_reply(client);
             });
         }
         self.recycle(batch);
@@ -529,15 +529,15 @@ impl Shard {
     }
 
     /// Resumes a client that was waiting for a reply that has just arrived from another shard.
-    pub(super) fn replied_remotely(&mut self, client: &mut Client) {
-        self.clients.touch(client);
+    pub(super) fn on_remote_reply(&mut self, client: &mut Client) {
+        self.clients.mark_for_flush(client);
         if client.output.replies.is_empty() {
-            self.release(client, PauseReason::BARRIER);
+            self.resume_client(client, PauseReason::BARRIER);
         }
-        if client.output.replies.len() < REPLIES_WAITING / 2
-            && client.output.replies.awaited_bytes() < REQUESTED_BYTES / 2
+        if client.output.replies.len() < MAX_PENDING_REPLIES / 2
+            && client.output.replies.awaited_bytes() < MAX_IN_FLIGHT_BYTES / 2
         {
-            self.release(client, PauseReason::REPLIES);
+            self.resume_client(client, PauseReason::REPLIES);
         }
     }
 }
@@ -550,7 +550,7 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
         proto: call.proto,
         touches: call.touches,
         tracks: call.tracks,
-        applied: call.applied,
+        from_primary: call.applied,
         heavy: client.is_heavy(),
         routing: call.routing,
     }
@@ -558,6 +558,6 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
 
 /// Returns whether the queue's shard has received enough of its answers for more of its held-back commands to run. Each
 /// answer can be large, since a batch runs until its replies are.
-fn takes_answers(io: &ShardIo, queue: &Queue) -> bool {
-    queue.waits_only_for_slices() || io.untaken(queue.from) <= UNTAKEN_ANSWERS
+fn has_room_for_answers(io: &ShardIo, queue: &Queue) -> bool {
+    queue.waits_only_for_slices() || io.untaken(queue.from) <= MAX_ANSWERS_IN_FLIGHT
 }

@@ -30,7 +30,7 @@ pub struct Shared {
     pub avoided: AtomicUsize,
     pub(super) processors: Processors,
     /// The slot map at start-up.
-    pub first_slots: SlotMap,
+    pub initial_slots: SlotMap,
     pub run_id: String,
     pub replication_id: String,
     pub started: Instant,
@@ -105,7 +105,7 @@ impl Shared {
             active: AtomicUsize::new(shards),
             avoided: AtomicUsize::new(usize::MAX),
             processors: Processors::of_process(),
-            first_slots: SlotMap::even(shards),
+            initial_slots: SlotMap::even(shards),
             run_id: random_hex(),
             replication_id,
             started: Instant::now(),
@@ -150,11 +150,11 @@ impl Shared {
     }
 
     /// Starts the node on the fewest shards allowed, or on the most if it has data to load from files or a primary.
-    pub fn choose_first_shards(&mut self, config: &Config, restores: bool) {
-        let shards = self.first_slots.cores();
+    pub fn choose_initial_shards(&mut self, config: &Config, restores: bool) {
+        let shards = self.initial_slots.shard_count();
         let (least, most) = config.active_shards(shards).into_inner();
         let active = if restores || config.replicaof.is_some() { most } else { least };
-        (self.active, self.first_slots) = (active.into(), SlotMap::even_over(active, shards));
+        (self.active, self.initial_slots) = (active.into(), SlotMap::even_over(active, shards));
     }
 
     /// Returns the source code of each function library.

@@ -25,11 +25,11 @@ use tracing::info;
 use super::barrier::lock_all;
 use super::control::Control;
 use super::data::own_expiries::MovedExpiries;
-use super::fanout::{ask, ask_replication, ask_task, on_all};
+use super::fanout::{ask, ask_control, ask_task, on_all};
 use super::{Notice, Shard, ShardIo, growth};
-use crate::base::sys::SmallPages;
+use crate::base::sys::SmallPagesGuard;
 use crate::commands::{Error, Outcome};
-use crate::keyspace::Moving;
+use crate::keyspace::MovedKeys;
 use crate::runtime::{Core, ExecutorId};
 use crate::session::batch::Batch;
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
@@ -40,17 +40,17 @@ use crate::transaction::watch::{MovedVersions, Watched};
 
 /// Maximum transfers (usually segments of about 80 keys) that leave one shard per step: a stall of a few milliseconds.
 /// A slot always moves whole, even if it needs more.
-const TRANSFERS_A_STEP: usize = 4 * 1024;
+const TRANSFERS_PER_STEP: usize = 4 * 1024;
 /// A slot that needs more transfers than this is large. The balancer avoids moving it.
-const TRANSFERS_A_SLOT: usize = 2 * TRANSFERS_A_STEP;
+const LARGE_SLOT_TRANSFERS: usize = 2 * TRANSFERS_PER_STEP;
 /// Minimum number of checks for work in flight before giving up. When ticks are long, so is each check.
-const LEAST_LOOKS: usize = 3;
+const MIN_DRAIN_CHECKS: usize = 3;
 /// The pause between two checks.
-const LOOK_AGAIN: Duration = Duration::from_micros(100);
+const DRAIN_POLL: Duration = Duration::from_micros(100);
 
 const MOVING: Error = Error::text("ERR slots are changing their core already");
 const LONG_SCRIPT: Error = Error::text("BUSY slots cannot move: a long script is running");
-const ENDING: Error = Error::text("ERR server is shutting down");
+const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 
 /// How much a move may delay clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub enum Need {
 
 impl Need {
     /// Returns how long new commands are held back while work in flight finishes.
-    fn patience(self) -> Duration {
+    fn drain_timeout(self) -> Duration {
         Duration::from_millis(if self == Need::Required { 100 } else { 8 })
     }
 }
@@ -77,7 +77,7 @@ enum Step {
 
 /// What prevents slots from moving. Later variants tend to last longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Hindrance {
+pub enum Obstacle {
     /// Commands are in flight.
     Commands,
     /// Clients are paused, or are not reading their replies.
@@ -86,15 +86,15 @@ pub enum Hindrance {
     Loading,
 }
 
-impl Hindrance {
+impl Obstacle {
     fn error(self) -> Error {
         match self {
-            Hindrance::Commands => Error::text("BUSY slots cannot move: commands that are under way take too long"),
-            Hindrance::Clients => {
+            Obstacle::Commands => Error::text("BUSY slots cannot move: commands that are under way take too long"),
+            Obstacle::Clients => {
                 Error::text("BUSY slots cannot move: clients are paused, or do not read their replies")
             }
-            Hindrance::Snapshot => Error::text("BUSY slots cannot move: a snapshot is being sent"),
-            Hindrance::Loading => Error::text("LOADING slots cannot move: a data set is being loaded"),
+            Obstacle::Snapshot => Error::text("BUSY slots cannot move: a snapshot is being sent"),
+            Obstacle::Loading => Error::text("LOADING slots cannot move: a data set is being loaded"),
         }
     }
 }
@@ -102,7 +102,7 @@ impl Hindrance {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     #[default]
-    Rest,
+    Idle,
     /// New commands wait while those in flight finish.
     Draining,
     /// Keys and their attached state may be on any shard.
@@ -117,18 +117,18 @@ pub struct SlotMoves {
     pub(super) calls: usize,
     pub(super) routed_calls: usize,
     /// Clients that stopped blocking during the move. Like `unwatched`, reported to the keys' owners afterwards.
-    pub(super) gone: Vec<Waiter>,
+    pub(super) unblocked: Vec<Waiter>,
     pub(super) unwatched: Vec<Watched>,
 }
 
 impl SlotMoves {
     /// Returns whether new commands are held back.
     pub fn is_on(&self) -> bool {
-        self.phase != Phase::Rest
+        self.phase != Phase::Idle
     }
 
     /// Returns whether notices to key owners must wait, because keys are in transit.
-    pub(super) fn postpones(&self) -> bool {
+    pub(super) fn postpones_notices(&self) -> bool {
         self.phase == Phase::Moving
     }
 }
@@ -136,7 +136,7 @@ impl SlotMoves {
 /// Moves slots between shards. On success, the slot map equals `target`.
 pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
     let (started, mut steps) = (Instant::now(), 0);
-    let outcome = alone(core, async {
+    let outcome = run_exclusively(core, async {
         while let Some(next) = next_step(core, target).await {
             let step_began = Instant::now();
             let outcome = take_step(core, Step::Move(next), need).await;
@@ -159,18 +159,18 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
 
 /// Lets the pending shards join the node.
 pub async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
-    alone(core, take_step(core, Step::AddShards, Need::Required)).await
+    run_exclusively(core, take_step(core, Step::AddShards, Need::Required)).await
 }
 
 /// Runs `steps`, unless another move is in progress.
-async fn alone(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
+async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
     let flag = |to: bool| core.with(|shard, _| shard.shared.moves_slots.swap(to, Ordering::AcqRel));
     if flag(true) {
         return Err(MOVING);
     }
     // A step makes small allocations of many sizes on executors that may have had none. Each could fault in a huge page
     // while all clients wait.
-    let small_pages = SmallPages::begin();
+    let small_pages = SmallPagesGuard::begin();
     let outcome = steps.await;
     drop(small_pages);
     flag(false);
@@ -180,7 +180,7 @@ async fn alone(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> 
 /// Returns the slots above [`LARGE_SLOT_TRANSFERS`], each with its shard.
 pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
     let look = |shard: &mut Shard, _: &mut ShardIo| -> Vec<_> {
-        shard.data.keyspace.large_slots(TRANSFERS_A_SLOT).into_iter().map(|slot| (slot, shard.id)).collect()
+        shard.data.keyspace.large_slots(LARGE_SLOT_TRANSFERS).into_iter().map(|slot| (slot, shard.id)).collect()
     };
     on_all(core, look).await.concat()
 }
@@ -200,67 +200,67 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
 async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(), Error> {
     // A script that is already older than the drain timeout is unlikely to end within it, and each attempt would stall
     // all clients.
-    if on_all(core, move |shard, _| shard.has_script_older_than(need.patience())).await.contains(&true) {
+    if on_all(core, move |shard, _| shard.has_script_older_than(need.drain_timeout())).await.contains(&true) {
         return Err(LONG_SCRIPT);
     }
     // Check for long-lasting obstacles first, without stalling any client.
-    let early = find_hindrance(core, &step, None).await.filter(|found| *found > Hindrance::Commands);
+    let early = find_obstacle(core, &step, None).await.filter(|found| *found > Obstacle::Commands);
     let lock = match early {
         Some(hindrance) => Err(hindrance.error()),
-        None => stand_still(core, &step, need).await,
+        None => quiesce(core, &step, need).await,
     };
     if let Ok(lock) = lock {
         match step {
             Step::Move(slots) => {
                 move_keys(core, &slots).await;
-                ask_replication(core, |answer| Control::SlotsMoved { slots, answer }).await;
+                ask_control(core, |answer| Control::SlotsMoved { slots, answer }).await;
             }
             Step::AddShards => growth::admit(core).await,
         }
         core.with(|shard, io| shard.end_transaction(io, lock));
     }
     // Resume the primary's stream first, because a replica's clients must see the writes that arrived meanwhile.
-    ask_replication(core, Control::ResumeStream).await;
+    ask_control(core, Control::ResumeStream).await;
     on_all(core, |shard, io| shard.end_slot_move(io)).await;
     lock.map(drop)
 }
 
 /// Holds back new commands, waits until nothing is in flight, and locks all keys. Returns the transaction that the
 /// caller must end.
-async fn stand_still(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usize, Error> {
+async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usize, Error> {
     on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
-    let (until, mut checks) = (Instant::now() + need.patience(), 0);
+    let (until, mut checks) = (Instant::now() + need.drain_timeout(), 0);
     loop {
         checks += 1;
         // Check without locks first: a command that queued for them would be more work in flight.
-        let mut hindrance = find_hindrance(core, step, None).await;
+        let mut hindrance = find_obstacle(core, step, None).await;
         if hindrance.is_none() {
-            let lock = lock_all(core).await.ok_or(ENDING)?;
+            let lock = lock_all(core).await.ok_or(SHUTTING_DOWN)?;
             on_all(core, |shard, _| shard.enter_phase(Phase::Moving)).await;
             let own = core.with(|shard, _| shard.id);
-            hindrance = find_hindrance(core, step, Some(own)).await;
+            hindrance = find_obstacle(core, step, Some(own)).await;
             if hindrance.is_none() {
                 return Ok(lock);
             }
-            on_all(core, |shard, io| shard.tell_postponed(io, Phase::Draining)).await;
+            on_all(core, |shard, io| shard.send_postponed_notices(io, Phase::Draining)).await;
             core.with(|shard, io| shard.end_transaction(io, lock));
         }
         match hindrance {
-            Some(hindrance) if hindrance > Hindrance::Commands || checks >= LEAST_LOOKS && Instant::now() >= until => {
+            Some(hindrance) if hindrance > Obstacle::Commands || checks >= MIN_DRAIN_CHECKS && Instant::now() >= until => {
                 return Err(hindrance.error());
             }
-            Some(_) | None => core.tasks.sleep(LOOK_AGAIN).await,
+            Some(_) | None => core.tasks.sleep(DRAIN_POLL).await,
         }
     }
 }
 
 /// Drains in-flight messages with an all-to-all round trip, and returns the greatest obstacle found. `holder` is the
 /// shard whose task holds all locks.
-async fn find_hindrance(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Hindrance> {
-    let mut found = ask_replication(core, Control::RestStream).await.flatten();
+async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
+    let mut found = ask_control(core, Control::PauseStream).await.flatten();
     let ask_all = |shard: usize| {
         let step = step.clone();
-        let look = move |shard: &mut Shard, _: &mut ShardIo| shard.hindrance(&step, holder);
+        let look = move |shard: &mut Shard, _: &mut ShardIo| shard.obstacle(&step, holder);
         ask_task(core, shard, |core| async move { on_all(&core, look).await.into_iter().flatten().max() })
     };
     let answers: Vec<_> = (0..core.with(|shard, _| shard.shards())).map(ask_all).collect();
@@ -274,7 +274,7 @@ async fn find_hindrance(core: &Rc<Core<Shard>>, step: &Step, holder: Option<Exec
 async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
     let map = next.clone();
     on_all(core, move |shard, _| shard.widen_slots(&map)).await;
-    let cores = next.cores();
+    let cores = next.shard_count();
     let hand_over = |shard: usize| {
         let map = next.clone();
         ask_task(core, shard, move |core| async move { hand_over(&core, &map).await })
@@ -284,20 +284,20 @@ async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
         answer.await;
     }
     let map = next.clone();
-    on_all(core, move |shard, _| shard.take_slots(&map)).await;
+    on_all(core, move |shard, _| shard.adopt_slot_map(&map)).await;
 }
 
 /// Hands over the slots that this map assigns to other shards.
 async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
     for SlotHandover { slots, to } in core.with(|shard, _| shard.slots.handovers(shard.id, map)) {
-        let slot_data = core.with(|shard, _| shard.take_belongings(&slots));
-        ask(core, to, |shard, _| shard.take_in_belongings(slot_data)).await;
+        let slot_data = core.with(|shard, _| shard.take_slot_data(&slots));
+        ask(core, to, |shard, _| shard.insert_slot_data(slot_data)).await;
     }
 }
 
 /// The keys of some slots, with the state attached to them.
-struct Belongings {
-    keys: Moving,
+struct SlotData {
+    keys: MovedKeys,
     queues: Vec<MovedQueue>,
     versions: MovedVersions,
     readers: Vec<(u16, tracking::Part)>,
@@ -307,7 +307,7 @@ struct Belongings {
 impl Shard {
     /// Returns the number of slots on each shard.
     pub fn slot_counts(&self) -> Vec<usize> {
-        (0..self.slots.cores()).map(|core| self.slots.slots_of(core).len()).collect()
+        (0..self.slots.shard_count()).map(|core| self.slots.slots_of(core).len()).collect()
     }
 
     /// Returns the transfers needed to move all of this shard's slots. Each of a replica's own expiries counts as one.
@@ -319,22 +319,22 @@ impl Shard {
     /// [`TRANSFERS_PER_STEP`]; at least 1.
     fn longest_step(&self, target: &SlotMap) -> u16 {
         let of_handover = |SlotHandover { slots, .. }: &SlotHandover| {
-            let expiries = self.data.own_expiries.in_slots(slots).take(TRANSFERS_A_STEP + 1).count();
+            let expiries = self.data.own_expiries.in_slots(slots).take(TRANSFERS_PER_STEP + 1).count();
             let tracked = self.caching.table.keys().min(slots.len());
-            self.data.keyspace.transfers_of(slots, TRANSFERS_A_STEP) + expiries + tracked
+            self.data.keyspace.transfers_of(slots, TRANSFERS_PER_STEP) + expiries + tracked
         };
         let of_step = |slots: u16| -> usize {
             self.slots.handovers(self.id, &self.slots.towards(target, slots)).iter().map(of_handover).sum()
         };
         // Counting costs a fifth as much as moving, so start with a step that fits if keys are spread evenly.
-        let even = TRANSFERS_A_STEP * 3 / 4 * self.data.keyspace.slots().len() / self.transfers().max(1);
+        let even = TRANSFERS_PER_STEP * 3 / 4 * self.data.keyspace.slots().len() / self.transfers().max(1);
         let mut slots = even.clamp(1, SLOTS.into()) as u16;
         let mut transfers = of_step(slots);
-        while transfers <= TRANSFERS_A_STEP / 2 && slots < SLOTS {
+        while transfers <= TRANSFERS_PER_STEP / 2 && slots < SLOTS {
             slots *= 2;
             transfers = of_step(slots);
         }
-        while transfers > TRANSFERS_A_STEP && slots > 1 {
+        while transfers > TRANSFERS_PER_STEP && slots > 1 {
             slots /= 2;
             transfers = of_step(slots);
         }
@@ -348,57 +348,57 @@ impl Shard {
 
     /// Resumes commands after a move.
     fn end_slot_move(&mut self, io: &mut ShardIo) {
-        self.tell_postponed(io, Phase::Rest);
+        self.send_postponed_notices(io, Phase::Idle);
         io.tick_again();
     }
 
     /// Enters `phase`, in which keys match the slot map, and notifies owners of the clients that stopped blocking or
     /// watching.
-    fn tell_postponed(&mut self, io: &mut ShardIo, phase: Phase) {
+    fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
         self.enter_phase(phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
         self.forget_watched(io, unwatched);
-        for waiter in std::mem::take(&mut self.slot_moves.gone) {
+        for waiter in std::mem::take(&mut self.slot_moves.unblocked) {
             self.notify_all(io, || Notice::Unblocked(waiter));
         }
     }
 
     /// Returns what prevents the step on this shard, including work with or for other shards. `holder` is the shard
     /// whose single transaction holds all locks.
-    fn hindrance(&self, step: &Step, holder: Option<ExecutorId>) -> Option<Hindrance> {
+    fn obstacle(&self, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
         if self.data.is_loading() {
-            return Some(Hindrance::Loading);
+            return Some(Obstacle::Loading);
         }
         if self.data.snapshots.is_running() {
-            return Some(Hindrance::Snapshot);
+            return Some(Obstacle::Snapshot);
         }
         let (kept_commands_stay, calls) = match step {
             Step::Move(next) => {
-                (self.batches.kept().all(|batch| self.stays(batch, next)), self.slot_moves.routed_calls)
+                (self.batches.kept().all(|batch| self.keys_stay(batch, next)), self.slot_moves.routed_calls)
             }
             // Any call may be halfway through a broadcast to all shards.
             Step::AddShards => (true, self.slot_moves.calls),
         };
         // Do not stall clients for a condition that others can prolong indefinitely.
         if self.is_paused() || !kept_commands_stay {
-            return Some(Hindrance::Clients);
+            return Some(Obstacle::Clients);
         }
         let is_idle = self.transactions.locks().len() == usize::from(holder.is_some())
-            && self.transactions.are_still(usize::from(holder == Some(self.id)))
-            && self.batches.are_still()
-            && self.scripts.are_still()
+            && self.transactions.is_idle_except(usize::from(holder == Some(self.id)))
+            && self.batches.is_idle()
+            && self.scripts.is_idle()
             && !self.cluster.removal.is_running()
-            && self.data.own_expiries.are_told()
+            && self.data.own_expiries.are_all_sent()
             && calls == 0;
-        (!is_idle).then_some(Hindrance::Commands)
+        (!is_idle).then_some(Obstacle::Commands)
     }
 
     /// Returns whether all keys of a batch stay on their shard under the new map.
-    fn stays(&self, batch: &Batch, next: &SlotMap) -> bool {
+    fn keys_stay(&self, batch: &Batch, next: &SlotMap) -> bool {
         let mut stays = true;
         for request in &batch.requests {
             for_each_claim(self.commands.get(request.command), &batch.args(request), 0, |_, key, _| {
-                stays &= self.slots.core_of_key(key) == next.core_of_key(key);
+                stays &= self.slots.shard_of_key(key) == next.shard_of_key(key);
             });
         }
         stays
@@ -410,16 +410,16 @@ impl Shard {
     }
 
     /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
-    fn take_slots(&mut self, map: &SlotMap) {
+    fn adopt_slot_map(&mut self, map: &SlotMap) {
         let slots = map.slots_of(self.id);
         self.metrics.stats.counters.slot_moves += u64::from(slots != self.slots.slots_of(self.id));
         self.data.keyspace.set_slots(slots);
         self.slots = map.copy();
     }
 
-    fn take_belongings(&mut self, slots: &Range<u16>) -> Belongings {
+    fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
         let (queues, versions) = self.transactions.take_slots(slots);
-        Belongings {
+        SlotData {
             keys: self.data.keyspace.take_slots(slots),
             queues,
             versions,
@@ -428,15 +428,15 @@ impl Shard {
         }
     }
 
-    fn take_in_belongings(&mut self, slot_data: Belongings) {
-        let Belongings { keys, queues, versions, readers, expiries } = slot_data;
+    fn insert_slot_data(&mut self, slot_data: SlotData) {
+        let SlotData { keys, queues, versions, readers, expiries } = slot_data;
         let before = self.key_count();
-        self.data.keyspace.take_in(keys);
+        self.data.keyspace.attach_slots(keys);
         self.metrics.stats.counters.keys_moved_in += (self.key_count() - before) as u64;
-        self.data.own_expiries.take_in(expiries);
-        self.caching.table.take_in(readers);
+        self.data.own_expiries.insert_moved(expiries);
+        self.caching.table.insert_slots(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
-        self.transactions.take_in(queues, versions);
+        self.transactions.insert_moved(queues, versions);
         // A key that became ready during a client pause still has to be served.
         names.into_iter().for_each(|name| self.key_changed(name.db, name.key_hash()));
         self.set_gates();

@@ -7,20 +7,20 @@ use tracing::warn;
 
 use super::Shard;
 use super::control::Control;
-use super::fanout::{ask_replication, on_all};
+use super::fanout::{ask_control, on_all};
 use crate::observe::daemon::Supervisor;
 use crate::runtime::Core;
 
-const FEEDS_A_TIMEOUT: u32 = 4;
+const FEEDS_PER_TIMEOUT: u32 = 4;
 
 pub async fn feed(core: Rc<Core<Shard>>) {
     let supervisor = Supervisor::detect(core.with(|shard, _| shard.config.supervised));
     let Some(timeout) = supervisor.watchdog() else { return };
-    while ask_replication(&core, Control::Status).await.is_some() {
+    while ask_control(&core, Control::Status).await.is_some() {
         on_all(&core, |_, _| ()).await;
         if let Err(error) = supervisor.alive() {
             warn!("{error}");
         }
-        core.tasks.sleep(timeout / FEEDS_A_TIMEOUT).await;
+        core.tasks.sleep(timeout / FEEDS_PER_TIMEOUT).await;
     }
 }

@@ -64,7 +64,7 @@ impl SlotMap {
     }
 
     /// Returns this map with additional (slot, shard) pins. If a slot has several pins, the first new one applies.
-    pub fn pinning(&self, pins: impl IntoIterator<Item = (u16, usize)>) -> SlotMap {
+    pub fn with_pins(&self, pins: impl IntoIterator<Item = (u16, usize)>) -> SlotMap {
         let mut pins: Vec<_> = pins.into_iter().chain(self.layout.pins.iter().copied()).collect();
         assert!(pins.iter().all(|(slot, shard)| *slot < SLOTS && *shard < self.shards));
         pins.sort_by_key(|(slot, _)| *slot);
@@ -95,17 +95,17 @@ impl SlotMap {
     }
 
     /// Returns this map extended to `shards` shards. The additional shards have no slots.
-    pub fn with_cores(&self, shards: usize) -> SlotMap {
+    pub fn with_shard_count(&self, shards: usize) -> SlotMap {
         let ends = self.layout.ends.iter().copied().chain((self.shards..shards).map(|_| SLOTS));
         SlotMap::new(ends.collect(), self.layout.pins.clone())
     }
 
-    pub fn cores(&self) -> usize {
+    pub fn shard_count(&self) -> usize {
         self.shards
     }
 
     /// Returns the number of shards up to and including the last one that owns a slot.
-    pub fn cores_in_use(&self) -> usize {
+    pub fn shards_in_use(&self) -> usize {
         self.runs().map(|(_, shard)| shard + 1).max().unwrap_or(0)
     }
 
@@ -123,18 +123,18 @@ impl SlotMap {
     }
 
     #[inline]
-    pub fn core_of(&self, slot: u16) -> usize {
+    pub fn shard_of(&self, slot: u16) -> usize {
         self.run_from(slot).0
     }
 
     #[inline]
-    pub fn core_of_key(&self, key: &[u8]) -> usize {
+    pub fn shard_of_key(&self, key: &[u8]) -> usize {
         // With one shard, skip hashing the key.
-        if self.shards == 1 { 0 } else { self.core_of(slot_of(key)) }
+        if self.shards == 1 { 0 } else { self.shard_of(slot_of(key)) }
     }
 
     #[inline]
-    pub fn has_all(&self, shard: usize) -> bool {
+    pub fn owns_all_slots(&self, shard: usize) -> bool {
         self.run_from(0) == (shard, SLOTS)
     }
 
@@ -157,7 +157,7 @@ impl SlotMap {
 
     /// Returns whether the shard that owns `slot` has only pinned slots.
     pub fn isolates(&self, slot: u16) -> bool {
-        self.range_of(self.core_of(slot)).is_empty()
+        self.range_of(self.shard_of(slot)).is_empty()
     }
 
     /// Returns the slots that `shard` must hand over to reach the map `next`.
@@ -182,18 +182,18 @@ impl SlotMap {
     /// never moves.
     pub fn towards(&self, target: &SlotMap, max_step: u16) -> SlotMap {
         let (Layout { ends, pins, .. }, goal) = (&*self.layout, &*target.layout);
-        let is_there = |&(slot, shard): &(u16, usize)| self.core_of(slot) == shard;
-        let pinned = self.pinning(goal.pins.iter().copied().filter(is_there));
+        let is_there = |&(slot, shard): &(u16, usize)| self.shard_of(slot) == shard;
+        let pinned = self.with_pins(goal.pins.iter().copied().filter(is_there));
         if let Some(pin) = goal.pins.iter().find(|pin| !is_there(pin)) {
-            return pinned.pinning([*pin]);
+            return pinned.with_pins([*pin]);
         }
         if *ends != goal.ends {
             let near =
                 |(from, to): (&u16, &u16)| (*to).clamp(from.saturating_sub(max_step), from.saturating_add(max_step));
             return SlotMap::new(ends.iter().zip(&goal.ends).map(near).collect(), pinned.layout.pins.clone());
         }
-        let leaving = pins.iter().filter(|(slot, shard)| target.core_of(*slot) != *shard);
-        target.pinning(leaving.skip(1).copied())
+        let leaving = pins.iter().filter(|(slot, shard)| target.shard_of(*slot) != *shard);
+        target.with_pins(leaving.skip(1).copied())
     }
 }
 
@@ -218,11 +218,11 @@ mod tests {
 
     fn check(map: &SlotMap) {
         let mut next = 0;
-        for shard in 0..map.cores() {
+        for shard in 0..map.shard_count() {
             let range = map.range_of(shard);
             assert_eq!(range.start, next);
             for slot in range.clone() {
-                assert_eq!(map.core_of(slot), shard);
+                assert_eq!(map.shard_of(slot), shard);
             }
             next = range.end;
         }
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn every_slot_has_one_core() {
+    fn every_slot_has_one_shard() {
         for shards in (1..=130).chain([1000, 16384]) {
             let map = SlotMap::even(shards);
             check(&map);
@@ -238,7 +238,7 @@ mod tests {
                 (SLOTS as usize / shards..=SLOTS as usize / shards + 1).contains(&map.range_of(shard).len())
             }));
         }
-        assert_eq!(SlotMap::with_counts(&[100, 16284]).map(|map| map.core_of(100)), Some(1));
+        assert_eq!(SlotMap::with_counts(&[100, 16284]).map(|map| map.shard_of(100)), Some(1));
         assert!(
             [&[16383][..], &[16384, 1], &[60000, 60000], &[]]
                 .iter()
@@ -248,9 +248,9 @@ mod tests {
 
     #[test]
     fn a_pinned_slot_leaves_its_range() {
-        let map = SlotMap::even_over(1, 3).pinning([(100, 1), (100, 2), (7, 0)]);
+        let map = SlotMap::even_over(1, 3).with_pins([(100, 1), (100, 2), (7, 0)]);
         assert_eq!(map.to_string(), "0-99=0,100=1,101-16383=0");
-        assert_eq!((map.isolates(100), map.isolates(7), map.cores_in_use()), (true, false, 2));
+        assert_eq!((map.isolates(100), map.isolates(7), map.shards_in_use()), (true, false, 2));
         assert_eq!((map.slots_of(0).len(), map.run_from(7)), (16383, (0, 100)));
     }
 
@@ -259,7 +259,7 @@ mod tests {
         let pins = proptest::collection::vec((slot, 0..6usize), 0..4);
         (proptest::collection::vec(0..=SLOTS, 5), pins).prop_map(|(mut ends, pins)| {
             ends.sort_unstable();
-            SlotMap::new(ends.into_iter().chain([SLOTS]).collect(), Vec::new()).pinning(pins)
+            SlotMap::new(ends.into_iter().chain([SLOTS]).collect(), Vec::new()).with_pins(pins)
         })
     }
 
@@ -268,7 +268,7 @@ mod tests {
 
         #[test]
         fn maps_change_step_by_step(from in any_map(), target in any_map(), max_step in 1000..SLOTS) {
-            let stays = |slot: &u16| from.core_of(*slot) == target.core_of(*slot);
+            let stays = |slot: &u16| from.shard_of(*slot) == target.shard_of(*slot);
             let pinned = from.layout.pins.iter().chain(&target.layout.pins);
             let staying: Vec<u16> = pinned.map(|(slot, _)| *slot).filter(stays).collect();
             let mut at = from.clone();
@@ -277,11 +277,11 @@ mod tests {
                 for shard in 0..6 {
                     let handed = at.handovers(shard, &next).into_iter().flat_map(|SlotHandover { slots, to }| slots.map(move |slot| (slot, to)));
                     let own = at.slots_of(shard);
-                    let leaving: Vec<_> = own.iter().map(|slot| (slot, next.core_of(slot))).filter(|(_, to)| *to != shard).collect();
+                    let leaving: Vec<_> = own.iter().map(|slot| (slot, next.shard_of(slot))).filter(|(_, to)| *to != shard).collect();
                     prop_assert!(leaving.len() <= 2 * usize::from(max_step));
                     prop_assert_eq!(handed.collect::<Vec<_>>(), leaving);
                 }
-                prop_assert!(staying.iter().all(|slot| next.core_of(*slot) == from.core_of(*slot)));
+                prop_assert!(staying.iter().all(|slot| next.shard_of(*slot) == from.shard_of(*slot)));
                 at = next;
             }
             prop_assert_eq!(at, target);

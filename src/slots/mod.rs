@@ -153,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fast_is_right(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn table_crc_matches_bitwise_crc(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             prop_assert_eq!(crc16(&bytes), bitwise(&bytes));
         }
 

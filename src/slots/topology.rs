@@ -64,8 +64,8 @@ pub struct Endpoint {
     pub client_port: u16,
     pub client_tls_port: u16,
     /// The per-shard ports of a Basalt node with `core-endpoints` enabled.
-    pub cores: Vec<CoreEndpoint>,
-    pub cores_use_tls: bool,
+    pub core_endpoints: Vec<CoreEndpoint>,
+    pub core_endpoints_use_tls: bool,
 }
 
 /// A shard's own port and its slot range. The shard serves only the slots of that range that its node owns.

@@ -41,7 +41,7 @@ pub enum Stage {
     /// Cut, and the shards are sending chunks.
     Running,
     /// All chunks have arrived.
-    Whole,
+    Complete,
     /// Aborted, and awaiting the shards' confirmation.
     Aborting,
 }
@@ -147,7 +147,7 @@ impl Snapshot {
     }
 
     /// Keeps a chunk until the cut's offset is known. The shards' credit bounds the number of such chunks.
-    pub fn put_off(&mut self, chunk: Chunk) {
+    pub fn defer_chunk(&mut self, chunk: Chunk) {
         self.early.push(chunk);
     }
 
@@ -162,14 +162,14 @@ impl Snapshot {
         while let Some(next) = self.waiting.iter().position(|chunk| self.open.is_none_or(|shard| chunk.shard == shard))
             && let Some(chunk) = self.waiting.remove(next)
         {
-            if self.take_in(chunk) {
+            if self.append_chunk(chunk) {
                 return true;
             }
         }
         false
     }
 
-    fn take_in(&mut self, chunk: Chunk) -> bool {
+    fn append_chunk(&mut self, chunk: Chunk) -> bool {
         let Chunk { shard, db, data, last, open, .. } = chunk;
         self.open = open.then_some(shard);
         if !data.is_empty() {
@@ -197,7 +197,7 @@ impl Snapshot {
             let mark = Bytes::copy_from_slice(mark.as_bytes());
             self.push(mark, None);
         }
-        self.stage = Stage::Whole;
+        self.stage = Stage::Complete;
         true
     }
 
@@ -215,7 +215,7 @@ impl Snapshot {
 
     /// Whether the snapshot is complete and ends at `to`.
     pub fn ends_at(&self, to: u64) -> bool {
-        self.stage == Stage::Whole && to == self.end
+        self.stage == Stage::Complete && to == self.end
     }
 
     /// Appends up to `max` bytes, starting at `from`, to `out` and returns the count.

@@ -98,7 +98,7 @@ pub struct Messages {
     /// The serial number and range of the text added last.
     last: Option<(u64, Range<u32>)>,
     /// Set after an overflow: the clients that already have a [`Value::Anything`] message.
-    crowded: Option<HashSet<(SocketId, Reason)>>,
+    overflowed: Option<HashSet<(SocketId, Reason)>>,
     /// The memory used for the names of evicted keys.
     uncounted: Uncounted,
 }
@@ -118,11 +118,11 @@ impl Messages {
     }
 
     pub fn add(&mut self, socket: SocketId, reason: Reason, place: Place, text: &Text) {
-        if self.crowded.is_some() {
+        if self.overflowed.is_some() {
             return self.add_anything(socket, reason);
         }
         let before = memory::thread_bytes();
-        let _ahead = text.evicted.then(|| Uncounted::ahead(self.bytes.len() + 2 * text.bytes.len()));
+        let _ahead = text.evicted.then(|| Uncounted::reserve(self.bytes.len() + 2 * text.bytes.len()));
         let range = match &self.last {
             Some((serial, range)) if *serial == text.serial => range.clone(),
             Some(_) | None => self.keep_text(&text.bytes),
@@ -148,7 +148,7 @@ impl Messages {
     fn add_anything(&mut self, socket: SocketId, reason: Reason) {
         // An invalidation of all keys need not distinguish a client's own changes.
         let reason = if reason == Reason::Own { Reason::Read } else { reason };
-        if self.crowded.get_or_insert_default().insert((socket, reason)) {
+        if self.overflowed.get_or_insert_default().insert((socket, reason)) {
             self.list.push(Notice { socket, reason, place: Place::Last, text: None, evicted: false });
         }
     }
@@ -179,8 +179,8 @@ impl Messages {
     }
 
     /// Removes and returns one client's messages from index `from` on, in order.
-    pub fn take_of(&mut self, socket: SocketId, from: usize) -> Option<Messages> {
-        let Messages { bytes, list, crowded, .. } = self;
+    pub fn take_for(&mut self, socket: SocketId, from: usize) -> Option<Messages> {
+        let Messages { bytes, list, overflowed: crowded, .. } = self;
         let mut mine = Messages::default();
         for mut notice in list.extract_if(from.min(list.len()).., |notice| notice.socket == socket) {
             if let Some(notified) = crowded {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn one_text_for_many() {
+    fn clients_share_one_text() {
         let (mut texts, mut messages) = (Texts::default(), Messages::default());
         let both = texts.keys([&b"a"[..], b"bc"].into_iter());
         let one = texts.keys([&b"a"[..]].into_iter());
@@ -253,16 +253,16 @@ mod tests {
         let text = Some("*2 $1 a $2 bc ".to_owned());
         let last = (1, Reason::Broadcast, Some("*1 $1 a ".to_owned()));
         assert_eq!(listed(&messages), [(1, Reason::Read, text.clone()), (2, Reason::Own, text.clone()), last.clone()]);
-        assert!(messages.take_of(socket(1), 3).is_none());
-        let mine = messages.take_of(socket(1), 0).expect("two");
+        assert!(messages.take_for(socket(1), 3).is_none());
+        let mine = messages.take_for(socket(1), 0).expect("two");
         assert_eq!(listed(&mine), [(1, Reason::Read, text.clone()), last]);
         assert_eq!(listed(&messages), [(2, Reason::Own, text)]);
     }
 
     #[test]
-    fn too_many_become_one_a_client() {
+    fn an_overflow_leaves_one_message_per_client() {
         let (mut texts, mut messages) = (Texts::default(), Messages::default());
-        let origin = Tracker { core: 1, socket: socket(7) };
+        let origin = Tracker { shard: 1, socket: socket(7) };
         let large = vec![b'k'; 1024 * 1024];
         for n in 0..40 {
             let text = texts.keys(std::iter::once(&large[..]));
@@ -274,7 +274,7 @@ mod tests {
         assert!(messages.bytes.capacity() < MESSAGE_BYTES);
         // A client whose message was taken is notified again of later changes.
         let change = texts.keys(std::iter::once(&b"k"[..]));
-        let mine = messages.take_of(socket(0), 0).expect("one");
+        let mine = messages.take_for(socket(0), 0).expect("one");
         assert_eq!(listed(&mine), expected[..1]);
         (0..2).for_each(|index| messages.add(socket(index), Reason::Read, Place::Last, &change));
         assert_eq!(listed(&messages), [&expected[1..], &expected[..1]].concat());

@@ -33,6 +33,6 @@ use crate::runtime::{ExecutorId, SocketId};
 /// Identifies a tracking client on any shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Tracker {
-    pub core: ExecutorId,
+    pub shard: ExecutorId,
     pub socket: SocketId,
 }

@@ -79,7 +79,7 @@ impl Prefixes {
     }
 
     /// Records that a key was changed by `author`, or was evicted.
-    pub fn note(&mut self, key: &[u8], author: Option<Tracker>, evicted: bool) {
+    pub fn record_change(&mut self, key: &[u8], author: Option<Tracker>, evicted: bool) {
         for (&length, _) in self.lengths.range(..=key.len()) {
             let Some(prefix) = self.prefixes.get_mut(&key[..length]) else { continue };
             if prefix.keys.is_empty() {
@@ -94,19 +94,19 @@ impl Prefixes {
     }
 
     /// Whether there is nothing to report.
-    pub fn is_quiet(&self) -> bool {
+    pub fn has_no_changes(&self) -> bool {
         self.changed.is_empty()
     }
 
     /// Drains the changes in prefix order, calling `notify` with each listener and its keys.
-    pub fn tell(&mut self, texts: &mut Texts, mut notify: impl FnMut(Tracker, &Text)) {
+    pub fn drain_changes(&mut self, texts: &mut Texts, mut notify: impl FnMut(Tracker, &Text)) {
         for prefix in std::mem::take(&mut self.changed) {
             let Some(Prefix { listeners, keys, uncounted }) = self.prefixes.get_mut(&prefix) else { continue };
             let uncounted = std::mem::take(uncounted);
             let keys = std::mem::take(keys);
             let evicted = !uncounted.is_empty();
             // Covers the texts and the buffers used to build them.
-            let _ahead = evicted.then(|| Uncounted::ahead(6 * keys.keys().map(|key| key.len()).sum::<usize>()));
+            let _ahead = evicted.then(|| Uncounted::reserve(6 * keys.keys().map(|key| key.len()).sum::<usize>()));
             let mut all = texts.keys(keys.keys().map(|key| &**key));
             all.evicted = evicted;
             for Listener { tracker, noloop } in listeners {
@@ -133,39 +133,39 @@ mod tests {
     use proptest::prelude::*;
 
     fn tracker(index: u32) -> Tracker {
-        Tracker { core: index as usize % 2, socket: SocketId { index, generation: 0 } }
+        Tracker { shard: index as usize % 2, socket: SocketId { index, generation: 0 } }
     }
 
-    fn told(prefixes: &mut Prefixes) -> Vec<(u32, Vec<String>)> {
+    fn drained(prefixes: &mut Prefixes) -> Vec<(u32, Vec<String>)> {
         let mut told = Vec::new();
         let mut texts = Texts::default();
-        prefixes.tell(&mut texts, |tracker, text| {
+        prefixes.drain_changes(&mut texts, |tracker, text| {
             let words: Vec<&[u8]> = text.bytes().split(|byte| *byte == b'\n').collect();
             // After the count, lengths and keys alternate, each with the rest of its line end.
             let keys = words[1..].chunks_exact(2).map(|pair| String::from_utf8_lossy(pair[1].trim_ascii_end()).into());
             told.push((tracker.socket.index, keys.collect()));
         });
-        assert!(prefixes.is_quiet());
+        assert!(prefixes.has_no_changes());
         told
     }
 
     #[test]
-    fn each_prefix_tells_its_keys_once_and_in_order() {
+    fn each_prefix_reports_its_keys_once_and_in_order() {
         let mut prefixes = Prefixes::default();
         prefixes.add(b"b", tracker(1), false);
         prefixes.add(b"a", tracker(1), false);
         prefixes.add(b"", tracker(2), true);
         for (key, author) in [("a3", None), ("b", None), ("a1", Some(tracker(2))), ("a3", None), ("c", None)] {
-            prefixes.note(key.as_bytes(), author, false);
+            prefixes.record_change(key.as_bytes(), author, false);
         }
         let list = |keys: &[&str]| keys.iter().map(|key| key.to_string()).collect::<Vec<_>>();
-        assert_eq!(told(&mut prefixes), [(2, list(&["a3", "b", "c"])), (1, list(&["a1", "a3"])), (1, list(&["b"]))]);
-        assert_eq!(told(&mut prefixes), []);
-        prefixes.note(b"x", Some(tracker(2)), false);
-        assert_eq!(told(&mut prefixes), [], "its own change alone is no message");
-        prefixes.note(b"a", None, false);
+        assert_eq!(drained(&mut prefixes), [(2, list(&["a3", "b", "c"])), (1, list(&["a1", "a3"])), (1, list(&["b"]))]);
+        assert_eq!(drained(&mut prefixes), []);
+        prefixes.record_change(b"x", Some(tracker(2)), false);
+        assert_eq!(drained(&mut prefixes), [], "its own change alone is no message");
+        prefixes.record_change(b"a", None, false);
         prefixes.remove(b"a", tracker(1));
-        assert_eq!(told(&mut prefixes), [(2, list(&["a"]))]);
+        assert_eq!(drained(&mut prefixes), [(2, list(&["a"]))]);
         prefixes.remove(b"", tracker(2));
         prefixes.remove(b"b", tracker(1));
         assert!(prefixes.is_empty() && prefixes.lengths.is_empty());
@@ -175,7 +175,7 @@ mod tests {
         /// Compares with the definition: for each prefix, a client gets the matching keys, except with NOLOOP those
         /// that it changed last.
         #[test]
-        fn as_said(
+        fn broadcasts_match_a_naive_model(
             wants in prop::collection::btree_map(("[ab]{0,3}", 0u32..4), any::<bool>(), 0..12),
             gone in prop::collection::btree_set(("[ab]{0,3}", 0u32..4), 0..6),
             changes in prop::collection::vec(("[ab]{0,4}", prop::option::of(0u32..4)), 0..20),
@@ -188,7 +188,7 @@ mod tests {
                 prefixes.remove(prefix.as_bytes(), tracker(*client));
             }
             for (key, author) in &changes {
-                prefixes.note(key.as_bytes(), author.map(tracker), false);
+                prefixes.record_change(key.as_bytes(), author.map(tracker), false);
             }
             let last: BTreeMap<_, _> = changes.iter().cloned().collect();
             let mut expected: Vec<(String, u32, Vec<String>)> = wants
@@ -203,7 +203,7 @@ mod tests {
                 .collect();
             expected.sort();
             let expected: Vec<_> = expected.into_iter().map(|(_, client, keys)| (client, keys)).collect();
-            prop_assert_eq!(told(&mut prefixes), expected);
+            prop_assert_eq!(drained(&mut prefixes), expected);
         }
     }
 }

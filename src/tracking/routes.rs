@@ -87,7 +87,7 @@ mod tests {
     use crate::tracking::Settings;
 
     fn client(index: usize) -> Tracker {
-        Tracker { core: 0, socket: SocketId { index: index as u32, generation: 0 } }
+        Tracker { shard: 0, socket: SocketId { index: index as u32, generation: 0 } }
     }
 
     fn route_to(index: usize) -> Option<Route> {

@@ -70,7 +70,7 @@ impl Settings {
     }
 
     /// Whether the reads of the current command must be tracked.
-    pub fn remembers(&self) -> bool {
+    pub fn tracks_reads(&self) -> bool {
         match self.mode {
             Mode::Reads => true,
             Mode::OptIn => self.caching,

@@ -18,14 +18,14 @@ use crate::runtime::{ExecutorId, SocketId};
 use crate::slots::{SLOTS, slot_of};
 
 /// Up to this many readers are kept in a vector and searched linearly.
-const FEW: usize = 8;
+const MAX_LINEAR_READERS: usize = 8;
 /// The number of slots whose keys are counted together.
 const GROUP_SLOTS: u16 = 128;
 
 /// A client's latest read of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reader {
-    core: u32,
+    shard: u32,
     socket: SocketId,
     /// The number of the reply in the client's reply queue.
     pub sequence: u32,
@@ -33,16 +33,16 @@ pub struct Reader {
 
 impl Reader {
     pub fn new(core: ExecutorId, socket: SocketId, sequence: u32) -> Reader {
-        Reader { core: core as u32, socket, sequence }
+        Reader { shard: core as u32, socket, sequence }
     }
 
     pub fn tracker(self) -> Tracker {
-        Tracker { core: self.core as ExecutorId, socket: self.socket }
+        Tracker { shard: self.shard as ExecutorId, socket: self.socket }
     }
 
     /// Returns the shard and socket index, which successive clients share.
-    fn seat(self) -> (u32, u32) {
-        (self.core, self.socket.index)
+    fn socket_slot(self) -> (u32, u32) {
+        (self.shard, self.socket.index)
     }
 }
 
@@ -74,14 +74,14 @@ impl Readers {
 
     /// Adds a reader, replacing an earlier one with the same socket index. Returns whether the count grew.
     pub fn add(&mut self, reader: Reader) -> bool {
-        let entry = |reader: &Reader| (reader.seat(), (reader.socket.generation, reader.sequence));
+        let entry = |reader: &Reader| (reader.socket_slot(), (reader.socket.generation, reader.sequence));
         match self {
             Readers::Few(readers) => {
-                if let Some(known) = readers.iter_mut().find(|known| known.seat() == reader.seat()) {
+                if let Some(known) = readers.iter_mut().find(|known| known.socket_slot() == reader.socket_slot()) {
                     *known = reader;
                     return false;
                 }
-                if readers.len() < FEW {
+                if readers.len() < MAX_LINEAR_READERS {
                     readers.push(reader);
                 } else {
                     *self = Readers::Many(readers.iter().chain([&reader]).map(entry).collect());
@@ -100,7 +100,7 @@ impl Readers {
             Readers::Few(readers) => readers.iter().copied().for_each(f),
             Readers::Many(readers) => {
                 for (&(core, index), &(generation, sequence)) in readers {
-                    f(Reader { core, socket: SocketId { index, generation }, sequence });
+                    f(Reader { shard: core, socket: SocketId { index, generation }, sequence });
                 }
             }
         }
@@ -206,7 +206,7 @@ impl Table {
 
     /// Removes the key selected by the number `random`, and returns it with its readers. Slots are weighted by their
     /// key count.
-    pub fn take_any(&mut self, random: u64) -> Option<(Box<[u8]>, Readers)> {
+    pub fn take_random(&mut self, random: u64) -> Option<(Box<[u8]>, Readers)> {
         let mut rank = (random as usize).checked_rem(self.keys())?;
         let mut is_within = |keys: usize| rank.checked_sub(keys).map(|rest| rank = rest).is_none();
         let group = self.counts.keys_by_group.iter().position(|keys| is_within(*keys))? as u16;
@@ -228,7 +228,7 @@ impl Table {
     }
 
     /// Inserts the parts of slots in which this table has no key.
-    pub fn take_in(&mut self, parts: Vec<(u16, Part)>) {
+    pub fn insert_slots(&mut self, parts: Vec<(u16, Part)>) {
         for (slot, part) in parts {
             self.counts.add(slot, part.entries.len(), part.items);
             assert!(self.parts.insert(slot, part).is_none(), "slot {slot} is tracked on two shards");

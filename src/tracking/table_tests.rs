@@ -11,7 +11,7 @@ fn tracker(core: ExecutorId, index: u32, generation: u32) -> Reader {
 fn listed(readers: &Readers) -> BTreeMap<(ExecutorId, u32), u32> {
     let mut list = BTreeMap::new();
     readers.for_each(|reader| {
-        let Tracker { core, socket } = reader.tracker();
+        let Tracker { shard: core, socket } = reader.tracker();
         assert_eq!(reader.sequence, socket.generation + 7, "the sequence number of the latest read");
         assert_eq!(list.insert((core, socket.index), socket.generation), None, "each socket once");
     });
@@ -37,14 +37,14 @@ fn a_client_that_left_makes_room_for_the_next_one_on_its_socket() {
 #[test]
 fn every_key_can_be_drawn() {
     let mut drawn = BTreeSet::new();
-    for dice in 0..10 {
+    for rng in 0..10 {
         let mut table = Table::default();
         (0..10u8).for_each(|n| table.remember(&[n], tracker(0, 1, 1)));
-        drawn.extend(table.take_any(dice).map(|(key, _)| key));
+        drawn.extend(table.take_random(rng).map(|(key, _)| key));
         assert_eq!(table.keys(), 9);
     }
     assert_eq!(drawn.len(), 10);
-    assert!(Table::default().take_any(3).is_none());
+    assert!(Table::default().take_random(3).is_none());
 }
 
 #[test]
@@ -54,8 +54,8 @@ fn a_full_slot_is_not_spared_at_the_cost_of_the_others() {
         table.remember(format!("{{tag}}{n}").as_bytes(), tracker(0, 1, 1));
         table.remember(format!("key:{n}").as_bytes(), tracker(0, 1, 1));
     }
-    let mut dice = crate::types::dice::Dice::new(1);
-    let tagged = (0..1000).filter_map(|_| table.take_any(dice.roll())).filter(|(key, _)| key[0] == b'{').count();
+    let mut rng = crate::types::rng::Rng::new(1);
+    let tagged = (0..1000).filter_map(|_| table.take_random(rng.next_u64())).filter(|(key, _)| key[0] == b'{').count();
     assert!((450..550).contains(&tagged), "{tagged}");
 }
 
@@ -82,7 +82,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn as_a_plain_map(steps in prop::collection::vec(any_step(), 0..400)) {
+    fn the_table_matches_a_plain_map(steps in prop::collection::vec(any_step(), 0..400)) {
         let mut table = Table::default();
         let mut model: BTreeMap<Vec<u8>, BTreeMap<(ExecutorId, u32), u32>> = BTreeMap::new();
         let name = |n: u8| format!("{{{}}}{n}", n % 7).into_bytes();
@@ -90,21 +90,21 @@ proptest! {
             match step {
                 Step::Remember(key, tracker) => {
                     table.remember(&name(key), tracker);
-                    let place = (tracker.tracker().core, tracker.socket.index);
+                    let place = (tracker.tracker().shard, tracker.socket.index);
                     model.entry(name(key)).or_default().insert(place, tracker.socket.generation);
                 }
                 Step::Take(key) => {
                     prop_assert_eq!(table.take(&name(key)).as_ref().map(listed), model.remove(&name(key)));
                 }
-                Step::TakeAny(dice) => match table.take_any(dice) {
+                Step::TakeAny(rng) => match table.take_random(rng) {
                     Some((key, readers)) => prop_assert_eq!(Some(listed(&readers)), model.remove(&key.to_vec())),
                     None => prop_assert!(model.is_empty()),
                 },
                 Step::Move(first) => {
                     let mut other = Table::default();
-                    other.take_in(table.take_slots(&(first..SLOTS)));
+                    other.insert_slots(table.take_slots(&(first..SLOTS)));
                     prop_assert_eq!(other.keys(), model.keys().filter(|key| slot_of(key) >= first).count());
-                    table.take_in(other.take_slots(&(0..SLOTS)));
+                    table.insert_slots(other.take_slots(&(0..SLOTS)));
                     prop_assert_eq!((other.keys(), other.items()), (0, 0));
                 }
                 Step::Clear => {

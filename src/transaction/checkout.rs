@@ -7,7 +7,7 @@
 use hashbrown::HashMap;
 
 use super::locks::{Claims, LockKey, Mode, Ticket};
-use super::waiters::Name;
+use super::waiters::KeyId;
 use super::watch::Watched;
 use crate::commands::{Command, Error, Flags, KeyAccess, generic, keys};
 use crate::keyspace::{Borrowed, Changes, Hasher, KeyHash, Keyspace};
@@ -34,7 +34,7 @@ struct Key {
     length: usize,
     changes: bool,
     /// Whether the key's entry was moved out of the owner's table.
-    was_there: bool,
+    was_moved: bool,
     lent: bool,
     visit: Borrowed,
 }
@@ -43,9 +43,9 @@ pub struct CheckOut {
     /// The transaction's index on the requesting shard.
     pub transaction: usize,
     /// The client that sent the command.
-    pub author: SocketId,
+    pub client: SocketId,
     /// The client's shard, if it is not the requesting shard.
-    pub author_core: Option<usize>,
+    pub client_shard: Option<usize>,
     /// Whether the request fails instead of waiting for a script that has exceeded its time limit.
     pub can_be_refused: bool,
     /// Whether the owner waits for busy locks instead of refusing the request.
@@ -64,23 +64,23 @@ pub struct CheckOut {
     /// The lock ticket, if a lock was needed.
     pub ticket: Option<Ticket>,
     /// Whether a watched key has changed.
-    pub broken: bool,
+    pub watch_failed: bool,
     /// Whether a key may have a write that is not on disk yet (`appendfsync always`).
-    pub unsaved: bool,
+    pub needs_fsync: bool,
     /// The changes made to the keys, for which the owner runs the key-change hooks.
     pub changes: Changes,
     /// The tracking clients that have read the writable keys.
     pub readers: HashMap<Box<[u8]>, Readers>,
     /// A key on the owner whose blocked clients should be served next.
-    pub resumes: Option<Name>,
+    pub resumes: Option<KeyId>,
 }
 
 impl CheckOut {
     fn new(author: SocketId) -> CheckOut {
         CheckOut {
             transaction: 0,
-            author,
-            author_core: None,
+            client: author,
+            client_shard: None,
             can_be_refused: false,
             waits: false,
             locked: false,
@@ -91,8 +91,8 @@ impl CheckOut {
             granted: false,
             refusal: None,
             ticket: None,
-            broken: false,
-            unsaved: false,
+            watch_failed: false,
+            needs_fsync: false,
             changes: Changes::default(),
             readers: HashMap::new(),
             resumes: None,
@@ -100,7 +100,7 @@ impl CheckOut {
     }
 
     /// Creates a check-out of one writable key whose lock is already held.
-    pub fn of_one(author: SocketId, db: usize, hash: KeyHash, key: &[u8]) -> CheckOut {
+    pub fn for_key(author: SocketId, db: usize, hash: KeyHash, key: &[u8]) -> CheckOut {
         let mut checkout = CheckOut::new(author);
         checkout.key(db, hash, key, true);
         checkout
@@ -111,21 +111,21 @@ impl CheckOut {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(key);
         let (was_there, lent, visit) = (false, false, Borrowed::None);
-        self.keys.push(Key { db, hash, start, length: key.len(), changes, was_there, lent, visit });
+        self.keys.push(Key { db, hash, start, length: key.len(), changes, was_moved: was_there, lent, visit });
     }
 
     /// Returns a fresh copy of the request, for a retry after its entries were returned.
-    pub fn again(&self) -> CheckOut {
-        let fresh = |key: &Key| Key { was_there: false, lent: false, visit: Borrowed::None, ..*key };
+    pub fn for_retry(&self) -> CheckOut {
+        let fresh = |key: &Key| Key { was_moved: false, lent: false, visit: Borrowed::None, ..*key };
         CheckOut {
             transaction: self.transaction,
-            author_core: self.author_core,
+            client_shard: self.client_shard,
             can_be_refused: self.can_be_refused,
             claims: self.claims.clone(),
             keys: self.keys.iter().map(fresh).collect(),
             bytes: self.bytes.clone(),
             watched: self.watched.clone(),
-            ..CheckOut::new(self.author)
+            ..CheckOut::new(self.client)
         }
     }
 
@@ -142,7 +142,7 @@ impl CheckOut {
             for key in self.keys.iter_mut().filter(|key| key.changes == changes) {
                 let name = &self.bytes[key.start..key.start + key.length];
                 key.visit = space.check_out(key.db, key.hash, name, now_ms, changes);
-                key.was_there = matches!(key.visit, Borrowed::Moved(_));
+                key.was_moved = matches!(key.visit, Borrowed::Moved(_));
                 key.lent = matches!(key.visit, Borrowed::Lent(_));
             }
         }
@@ -156,7 +156,7 @@ impl CheckOut {
     }
 
     /// On the executing shard: takes the keys' current entries back out of the `borrowed` keyspace.
-    pub fn leave(&mut self, borrowed: &mut Keyspace) {
+    pub fn reclaim_entries(&mut self, borrowed: &mut Keyspace) {
         for key in &mut self.keys {
             let name = &self.bytes[key.start..key.start + key.length];
             key.visit = borrowed.remove_borrowed(key.db, key.hash, name);
@@ -180,7 +180,7 @@ impl CheckOut {
                 drop(visit);
                 space.end_lending(key.db, key.hash, &self.bytes[key.start..key.start + key.length]);
             } else {
-                space.check_in(key.db, key.hash, visit, key.was_there);
+                space.check_in(key.db, key.hash, visit, key.was_moved);
             }
         }
     }
@@ -193,23 +193,23 @@ pub type Parts = Vec<(usize, Box<CheckOut>)>;
 pub struct Plan {
     slots: SlotMap,
     parts: Vec<Option<Box<CheckOut>>>,
-    author: SocketId,
-    author_core: Option<usize>,
+    client: SocketId,
+    client_shard: Option<usize>,
 }
 
 impl Plan {
     pub fn new(slots: &SlotMap, author: SocketId) -> Plan {
-        Plan { slots: slots.clone(), parts: (0..slots.cores()).map(|_| None).collect(), author, author_core: None }
+        Plan { slots: slots.clone(), parts: (0..slots.shard_count()).map(|_| None).collect(), client: author, client_shard: None }
     }
 
     /// Records which shard the requesting client is on.
-    pub fn for_client_of(self, shard_index: usize) -> Plan {
-        Plan { author_core: Some(shard_index), ..self }
+    pub fn with_client_shard(self, shard_index: usize) -> Plan {
+        Plan { client_shard: Some(shard_index), ..self }
     }
 
     fn part(&mut self, shard: usize) -> &mut CheckOut {
-        let (author, author_core) = (self.author, self.author_core);
-        self.parts[shard].get_or_insert_with(|| Box::new(CheckOut { author_core, ..CheckOut::new(author) }))
+        let (author, author_core) = (self.client, self.client_shard);
+        self.parts[shard].get_or_insert_with(|| Box::new(CheckOut { client_shard: author_core, ..CheckOut::new(author) }))
     }
 
     /// Adds all keys of a command that will run in database `db`. Keys in a nonexistent database are skipped.
@@ -219,19 +219,19 @@ impl Plan {
                 return;
             }
             let hash = space.hasher().hash(key);
-            let shard = self.slots.core_of(hash.slot);
+            let shard = self.slots.shard_of(hash.slot);
             self.part(shard).key(db, hash, key, changes);
         });
     }
 
     /// Adds one writable key.
     pub fn key(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
-        self.part(self.slots.core_of(hash.slot)).key(db, hash, key, true);
+        self.part(self.slots.shard_of(hash.slot)).key(db, hash, key, true);
     }
 
     /// Adds an exclusive lock on a key whose entry stays on its owner.
     pub fn lock(&mut self, hash: KeyHash) {
-        self.part(self.slots.core_of(hash.slot)).claims.add(lock_key(hash), Mode::Exclusive);
+        self.part(self.slots.shard_of(hash.slot)).claims.add(lock_key(hash), Mode::Exclusive);
     }
 
     /// Adds a lock on the whole of one shard.
@@ -245,19 +245,19 @@ impl Plan {
     }
 
     pub fn watched(&mut self, watched: Watched) {
-        let shard = self.slots.core_of(watched.hash.slot);
+        let shard = self.slots.shard_of(watched.hash.slot);
         let part = self.part(shard);
         part.claims.add(lock_key(watched.hash), Mode::Shared);
         part.watched.push(watched);
     }
 
     /// Returns whether any shard other than `here` is involved.
-    pub fn is_away(&self, here: usize) -> bool {
+    pub fn involves_other_shards(&self, here: usize) -> bool {
         self.parts.iter().enumerate().any(|(shard, part)| shard != here && part.is_some())
     }
 
     /// Marks all parts as already locked by the requester.
-    pub fn need_no_locks(&mut self) {
+    pub fn mark_locked(&mut self) {
         self.parts.iter_mut().flatten().for_each(|part| part.locked = true);
     }
 
@@ -286,10 +286,10 @@ pub fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl
     for (index, _) in keys {
         let key = args.get(index);
         match command.name {
-            "copy" if index == 2 => f(generic::copied_to(args, db), key, changes),
+            "copy" if index == 2 => f(generic::copy_destination_db(args, db), key, changes),
             "move" => {
                 f(db, key, changes);
-                generic::moved_to(args).into_iter().for_each(|target| f(target, key, changes));
+                generic::move_destination_db(args).into_iter().for_each(|target| f(target, key, changes));
             }
             _ => f(db, key, changes),
         }

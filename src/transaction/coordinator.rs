@@ -61,7 +61,7 @@ pub struct Coordinator {
     /// Whether the transaction was aborted, for example because the client disconnected.
     aborted: bool,
     /// Whether the transaction gives up instead of waiting.
-    only_tries: bool,
+    never_waits: bool,
 }
 
 impl Coordinator {
@@ -73,11 +73,11 @@ impl Coordinator {
             granted: ShardSet::default(),
             phase: Phase::Trying { unanswered },
             aborted: false,
-            only_tries: false,
+            never_waits: false,
         };
         // With a single shard, the transaction can wait immediately, because it holds nothing else.
         if unanswered <= 1 {
-            coordinator.go_on(actions);
+            coordinator.advance(actions);
         } else {
             actions.extend(coordinator.participants.iter().map(Action::Try));
         }
@@ -90,7 +90,7 @@ impl Coordinator {
         debug_assert!(!participants.is_empty());
         actions.extend(participants.iter().map(Action::Try));
         let phase = Phase::Trying { unanswered: participants.len() };
-        Coordinator { participants, granted: ShardSet::default(), phase, aborted: false, only_tries: true }
+        Coordinator { participants, granted: ShardSet::default(), phase, aborted: false, never_waits: true }
     }
 
     pub fn participants(&self) -> &ShardSet {
@@ -114,7 +114,7 @@ impl Coordinator {
                     self.granted.insert(shard);
                 }
                 if all_in {
-                    self.tried(actions);
+                    self.on_all_answered(actions);
                 }
             }
             Phase::Waiting { shard: asked } => {
@@ -123,7 +123,7 @@ impl Coordinator {
                 if answer == Answer::Granted {
                     self.granted.insert(shard);
                 }
-                self.go_on(actions);
+                self.advance(actions);
             }
             Phase::Running | Phase::Over => panic!("shard {shard} answered with no request outstanding"),
         }
@@ -150,9 +150,9 @@ impl Coordinator {
     }
 
     /// Continues after all shards have answered the initial attempt.
-    fn tried(&mut self, actions: &mut Vec<Action>) {
-        self.aborted |= self.only_tries && self.missing().is_some();
-        if let Some(refused) = self.missing()
+    fn on_all_answered(&mut self, actions: &mut Vec<Action>) {
+        self.aborted |= self.never_waits && self.first_missing().is_some();
+        if let Some(refused) = self.first_missing()
             && !self.aborted
         {
             for shard in self.granted.iter().filter(|shard| *shard > refused) {
@@ -160,15 +160,15 @@ impl Coordinator {
             }
             self.granted.keep_below(refused);
         }
-        self.go_on(actions);
+        self.advance(actions);
     }
 
     /// Requests the next missing shard, or runs the handlers. No answer may be outstanding.
-    fn go_on(&mut self, actions: &mut Vec<Action>) {
+    fn advance(&mut self, actions: &mut Vec<Action>) {
         if self.aborted {
             return self.finish(Action::GiveBack, actions);
         }
-        let (phase, action) = match self.missing() {
+        let (phase, action) = match self.first_missing() {
             Some(shard) => (Phase::Waiting { shard }, Action::Wait(shard)),
             None => (Phase::Running, Action::Run),
         };
@@ -184,7 +184,7 @@ impl Coordinator {
     }
 
     /// Returns the lowest-numbered participant that has not granted its locks.
-    fn missing(&self) -> Option<usize> {
+    fn first_missing(&self) -> Option<usize> {
         self.participants.iter().find(|shard| !self.granted.contains(*shard))
     }
 }

@@ -43,9 +43,9 @@ impl Hash for LockKey {
 
 /// A hasher that passes a [`LockKey`]'s hash through unchanged.
 #[derive(Clone, Copy, Default)]
-struct Hashed(u64);
+struct PassThroughHasher(u64);
 
-impl Hasher for Hashed {
+impl Hasher for PassThroughHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -119,9 +119,9 @@ impl Claims {
         self.whole = None;
     }
 
-    fn reach(&self) -> Reach {
+    fn scope(&self) -> Scope {
         let exclusive = |mode: &Mode| *mode == Mode::Exclusive;
-        Reach {
+        Scope {
             whole: self.whole,
             writes: self.whole.iter().chain(self.keys.iter().map(|(_, mode)| mode)).any(exclusive),
         }
@@ -130,16 +130,16 @@ impl Claims {
 
 /// The properties of a request that determine conflicts with whole-shard locks.
 #[derive(Clone, Copy, Debug)]
-struct Reach {
+struct Scope {
     whole: Option<Mode>,
     /// Whether the request has any exclusive claim.
     writes: bool,
 }
 
-impl Reach {
+impl Scope {
     /// Returns whether two requests conflict because one of them claims the whole shard.
-    fn conflicts(self, other: Reach) -> bool {
-        let covers = |a: Reach, b: Reach| match a.whole {
+    fn conflicts(self, other: Scope) -> bool {
+        let covers = |a: Scope, b: Scope| match a.whole {
             Some(Mode::Exclusive) => true,
             Some(Mode::Shared) => b.writes,
             None => false,
@@ -202,7 +202,7 @@ impl KeyLock {
         }
     }
 
-    fn let_go(&mut self, mode: Mode) {
+    fn unlock(&mut self, mode: Mode) {
         match mode {
             Mode::Shared => self.readers -= 1,
             Mode::Exclusive => self.writer = false,
@@ -220,7 +220,7 @@ struct Request<W> {
     arrival: Option<u64>,
     /// The distinct keys, in descending order. The allocation is reused by the entry's next request.
     keys: Vec<(LockKey, Mode)>,
-    reach: Reach,
+    scope: Scope,
     /// The number of keys not held yet, plus the number of earlier requests that conflict through a whole-shard claim.
     /// The request is granted when this reaches zero.
     missing: usize,
@@ -229,10 +229,10 @@ struct Request<W> {
 }
 
 /// The capacity for requests, keys and claims that is retained when the table becomes idle.
-const KEPT: usize = 1024;
+const RETAINED_CAPACITY: usize = 1024;
 
 pub struct LockTable<W> {
-    keys: HashMap<LockKey, KeyLock, BuildHasherDefault<Hashed>>,
+    keys: HashMap<LockKey, KeyLock, BuildHasherDefault<PassThroughHasher>>,
     requests: Vec<Request<W>>,
     free: Vec<u32>,
     /// The last arrival number, counting requests and calls of [`LockTable::next_arrival`].
@@ -300,25 +300,25 @@ impl<W> LockTable<W> {
         if self.is_idle() {
             return true;
         }
-        let reach = Reach { whole: None, writes: mode == Mode::Exclusive };
-        self.conflicts_over_shard(reach) == 0 && self.is_key_free(key, mode)
+        let reach = Scope { whole: None, writes: mode == Mode::Exclusive };
+        self.whole_shard_conflicts(reach) == 0 && self.is_key_free(key, mode)
     }
 
     /// Returns whether `ticket` is granted and holds this key exclusively, individually or through the whole shard.
     pub fn covers(&self, ticket: Ticket, key: LockKey) -> bool {
         let Some(request) = self.request(ticket).filter(|request| request.missing == 0) else { return false };
         let named = || request.keys.binary_search_by(|(own, _)| key.cmp(own)).map(|at| request.keys[at].1);
-        request.reach.whole == Some(Mode::Exclusive) || named() == Ok(Mode::Exclusive)
+        request.scope.whole == Some(Mode::Exclusive) || named() == Ok(Mode::Exclusive)
     }
 
     /// Returns whether any request holds this key exclusively, individually or through the whole shard.
     pub fn is_exclusive(&self, key: LockKey) -> bool {
-        self.keys.get(&key).is_some_and(|lock| lock.writer) || self.is_held_whole()
+        self.keys.get(&key).is_some_and(|lock| lock.writer) || self.is_shard_exclusive()
     }
 
     /// Returns whether any request holds the whole shard exclusively.
-    pub fn is_held_whole(&self) -> bool {
-        let holds = |request: &Request<W>| request.missing == 0 && request.reach.whole == Some(Mode::Exclusive);
+    pub fn is_shard_exclusive(&self) -> bool {
+        let holds = |request: &Request<W>| request.missing == 0 && request.scope.whole == Some(Mode::Exclusive);
         self.whole.iter().any(|place| holds(&self.requests[*place as usize]))
     }
 
@@ -336,7 +336,7 @@ impl<W> LockTable<W> {
                 let found = first.keys.binary_search_by(|(own, _)| key.cmp(own));
                 found.is_ok_and(|at| first.keys[at].1.max(*mode) == Mode::Exclusive)
             };
-            let conflicts = first.reach.conflicts(request.reach) || request.keys.iter().any(contends);
+            let conflicts = first.scope.conflicts(request.scope) || request.keys.iter().any(contends);
             conflicts.then_some((Ticket { index: index as u32, arrival }, waiter))
         })
     }
@@ -344,7 +344,7 @@ impl<W> LockTable<W> {
     /// Acquires all locks or none. Never waits, and never overtakes a waiting request.
     pub fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
         let free = self.is_idle()
-            || self.conflicts_over_shard(claims.reach()) == 0
+            || self.whole_shard_conflicts(claims.scope()) == 0
                 && claims.keys.iter().all(|(key, mode)| self.is_key_free(*key, *mode));
         if !free {
             return None;
@@ -395,8 +395,8 @@ impl<W> LockTable<W> {
 
     /// Counts the requests that a new request conflicts with because either of them claims the whole shard.
     #[inline]
-    fn conflicts_over_shard(&self, reach: Reach) -> usize {
-        let conflicts = |request: &&Request<W>| request.arrival.is_some() && reach.conflicts(request.reach);
+    fn whole_shard_conflicts(&self, reach: Scope) -> usize {
+        let conflicts = |request: &&Request<W>| request.arrival.is_some() && reach.conflicts(request.scope);
         match reach.whole {
             None if self.whole.is_empty() => 0,
             None => self.whole.iter().map(|index| &self.requests[*index as usize]).filter(conflicts).count(),
@@ -406,9 +406,9 @@ impl<W> LockTable<W> {
 
     /// Registers a request, which locks or queues for each of its keys.
     fn enter(&mut self, claims: &Claims) -> Ticket {
-        let reach = claims.reach();
-        let mut missing = self.conflicts_over_shard(reach);
-        let index = self.place();
+        let reach = claims.scope();
+        let mut missing = self.whole_shard_conflicts(reach);
+        let index = self.vacant_index();
         let mut keys = std::mem::take(&mut self.requests[index as usize].keys);
         collect_keys(claims, &mut keys);
         for (key, mode) in &keys {
@@ -420,15 +420,15 @@ impl<W> LockTable<W> {
         }
         self.active += 1;
         let arrival = self.next_arrival();
-        self.requests[index as usize] = Request { arrival: Some(arrival), keys, reach, missing, waiter: None };
+        self.requests[index as usize] = Request { arrival: Some(arrival), keys, scope: reach, missing, waiter: None };
         Ticket { index, arrival }
     }
 
     /// Returns the index of a vacant request entry.
-    fn place(&mut self) -> u32 {
+    fn vacant_index(&mut self) -> u32 {
         self.free.pop().unwrap_or_else(|| {
-            let reach = Reach { whole: None, writes: false };
-            self.requests.push(Request { arrival: None, keys: Vec::new(), reach, missing: 0, waiter: None });
+            let reach = Scope { whole: None, writes: false };
+            self.requests.push(Request { arrival: None, keys: Vec::new(), scope: reach, missing: 0, waiter: None });
             (self.requests.len() - 1) as u32
         })
     }
@@ -438,7 +438,7 @@ impl<W> LockTable<W> {
         let first = granted.len();
         let request = &mut self.requests[ticket.index as usize];
         request.arrival = None;
-        let (reach, waited) = (request.reach, request.missing > 0);
+        let (reach, waited) = (request.scope, request.missing > 0);
         let waiter = request.waiter.take();
         let mut keys = std::mem::take(&mut request.keys);
         for (key, mode) in &keys {
@@ -448,12 +448,12 @@ impl<W> LockTable<W> {
         granted[first..].sort_unstable_by_key(|(ticket, _)| ticket.arrival);
 
         keys.clear();
-        keys.shrink_to(KEPT);
+        keys.shrink_to(RETAINED_CAPACITY);
         self.requests[ticket.index as usize].keys = keys;
         self.free.push(ticket.index);
         self.active -= 1;
         if self.active == 0 {
-            self.rest();
+            self.shrink_when_idle();
         }
         waiter
     }
@@ -467,14 +467,14 @@ impl<W> LockTable<W> {
         let queued = if waited { lock.queue.iter().position(|(waiting, _)| *waiting == index) } else { None };
         match queued {
             Some(at) => drop(lock.queue.remove(at)),
-            None => lock.let_go(mode),
+            None => lock.unlock(mode),
         }
         while let Some(&(next, mode)) = lock.queue.front()
             && lock.is_free_for(mode)
         {
             lock.queue.pop_front();
             lock.hold(mode);
-            arrive(&mut self.requests[next as usize], next, &mut self.waiting, granted);
+            resolve_conflict(&mut self.requests[next as usize], next, &mut self.waiting, granted);
         }
         if lock.is_unused() {
             entry.remove();
@@ -482,14 +482,14 @@ impl<W> LockTable<W> {
     }
 
     /// Resolves one conflict for each later request that conflicted with `gone` through a whole-shard claim.
-    fn leave_shard(&mut self, gone: Ticket, reach: Reach, granted: &mut Vec<(Ticket, W)>) {
+    fn leave_shard(&mut self, gone: Ticket, reach: Scope, granted: &mut Vec<(Ticket, W)>) {
         if self.whole.is_empty() {
             return;
         }
         let LockTable { whole, requests, waiting, .. } = self;
         let mut resolve = |index: u32, request: &mut Request<W>| {
-            if request.arrival > Some(gone.arrival) && reach.conflicts(request.reach) {
-                arrive(request, index, waiting, granted);
+            if request.arrival > Some(gone.arrival) && reach.conflicts(request.scope) {
+                resolve_conflict(request, index, waiting, granted);
             }
         };
         if reach.whole.is_none() {
@@ -501,12 +501,12 @@ impl<W> LockTable<W> {
     }
 
     /// Frees the excess capacity of an idle table. Old tickets stay invalid, because arrival numbers keep increasing.
-    fn rest(&mut self) {
+    fn shrink_when_idle(&mut self) {
         debug_assert!(self.keys.is_empty() && self.whole.is_empty() && self.waiting == 0);
-        if self.keys.capacity() > 2 * KEPT {
-            self.keys.shrink_to(KEPT);
+        if self.keys.capacity() > 2 * RETAINED_CAPACITY {
+            self.keys.shrink_to(RETAINED_CAPACITY);
         }
-        if self.requests.len() > KEPT {
+        if self.requests.len() > RETAINED_CAPACITY {
             self.requests = Vec::new();
             self.free = Vec::new();
         }
@@ -514,7 +514,7 @@ impl<W> LockTable<W> {
 }
 
 /// Resolves one of a request's conflicts, and grants the request if it was the last.
-fn arrive<W>(request: &mut Request<W>, index: u32, waiting: &mut usize, granted: &mut Vec<(Ticket, W)>) {
+fn resolve_conflict<W>(request: &mut Request<W>, index: u32, waiting: &mut usize, granted: &mut Vec<(Ticket, W)>) {
     request.missing -= 1;
     if request.missing == 0 {
         let waiter = request.waiter.take().expect("a request with conflicts is waiting");

@@ -20,7 +20,7 @@ use std::ops::{Bound, Range};
 
 use hashbrown::HashMap;
 
-use crate::commands::blocking::{News, Seen};
+use crate::commands::blocking::{WakeCondition, ValueView};
 use crate::keyspace::{KeyHash, Kind};
 use crate::runtime::SocketId;
 
@@ -29,15 +29,15 @@ mod tests;
 
 /// The identifier of a key on this shard. Identifiers sort by slot first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Name {
+pub struct KeyId {
     pub slot: u16,
     pub db: usize,
     pub hash: u64,
 }
 
-impl Name {
-    pub fn new(db: usize, hash: KeyHash) -> Name {
-        Name { db, slot: hash.slot, hash: hash.hash }
+impl KeyId {
+    pub fn new(db: usize, hash: KeyHash) -> KeyId {
+        KeyId { db, slot: hash.slot, hash: hash.hash }
     }
 
     pub fn key_hash(self) -> KeyHash {
@@ -48,7 +48,7 @@ impl Name {
 /// The identifier of a blocked command: its client and a serial number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
-    pub core: usize,
+    pub shard: usize,
     pub socket: SocketId,
     /// A number that the client's shard never reuses.
     pub serial: u64,
@@ -64,15 +64,15 @@ pub struct Turn {
 
 /// The condition that a blocked command waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Want {
+pub struct WaitCondition {
     pub kind: Kind,
     /// Whether the command is also served when the key is deleted or changes type.
     pub wakes_when_gone: bool,
     /// The content that a value of type `kind` must have.
-    pub news: News,
+    pub news: WakeCondition,
 }
 
-impl Want {
+impl WaitCondition {
     /// Returns whether the waiter gets a turn when the key holds a value of type `kind`, or no value.
     fn is_met_by(&self, kind: Option<Kind>) -> bool {
         kind == Some(self.kind) || self.wakes_when_gone
@@ -80,13 +80,13 @@ impl Want {
 
     /// Returns whether the waiter leaves the value unchanged.
     fn only_reads(&self) -> bool {
-        matches!(self.news, News::After(_))
+        matches!(self.news, WakeCondition::After(_))
     }
 }
 
 struct Waiting {
     turn: Turn,
-    want: Want,
+    want: WaitCondition,
 }
 
 struct Queue {
@@ -99,28 +99,28 @@ struct Queue {
 
 impl Queue {
     /// Iterates over the waiters that arrived after `arrival`.
-    fn behind(&self, arrival: u64) -> impl Iterator<Item = (&u64, &Waiting)> {
+    fn after(&self, arrival: u64) -> impl Iterator<Item = (&u64, &Waiting)> {
         self.waiting.range((Bound::Excluded(arrival), Bound::Unbounded))
     }
 }
 
 /// The queue of a key that is moving to another shard.
 pub struct MovedQueue {
-    name: Name,
+    name: KeyId,
     queue: Queue,
 }
 
 impl MovedQueue {
-    pub fn name(&self) -> Name {
+    pub fn name(&self) -> KeyId {
         self.name
     }
 }
 
 #[derive(Default)]
 pub struct WaiterTable {
-    queues: HashMap<Name, Queue>,
+    queues: HashMap<KeyId, Queue>,
     /// For each waiter, the queues that it is in and its arrival number in each.
-    places: HashMap<Waiter, Vec<(Name, u64)>>,
+    positions: HashMap<Waiter, Vec<(KeyId, u64)>>,
     arrivals: u64,
 }
 
@@ -136,14 +136,14 @@ impl WaiterTable {
     }
 
     /// Returns the number of keys with a waiter that is also served when the key is deleted.
-    pub fn keys_to_go(&self) -> usize {
+    pub fn keys_woken_by_deletion(&self) -> usize {
         let is_one = |queue: &&Queue| queue.waiting.values().any(|waiting| waiting.want.wakes_when_gone);
         self.queues.values().filter(is_one).count()
     }
 
     /// Queues a command for a key. All keys of one command must be added consecutively. If several arguments name the
     /// same key, the first one counts.
-    pub fn wait(&mut self, name: Name, key: &[u8], turn: Turn, want: Want) {
+    pub fn wait(&mut self, name: KeyId, key: &[u8], turn: Turn, want: WaitCondition) {
         let fresh = || Queue { key: key.into(), waiting: BTreeMap::new(), round: None };
         let queue = self.queues.entry(name).or_insert_with(fresh);
         // If the waiter is already in this queue, it is the last entry.
@@ -152,76 +152,76 @@ impl WaiterTable {
         }
         self.arrivals += 1;
         queue.waiting.insert(self.arrivals, Waiting { turn, want });
-        self.places.entry(turn.waiter).or_default().push((name, self.arrivals));
+        self.positions.entry(turn.waiter).or_default().push((name, self.arrivals));
     }
 
     /// Removes a command from all its queues, after it was served or gave up.
     pub fn leave(&mut self, waiter: Waiter) {
-        for (name, arrival) in self.places.remove(&waiter).unwrap_or_default() {
+        for (name, arrival) in self.positions.remove(&waiter).unwrap_or_default() {
             if let Some(queue) = self.queues.get_mut(&name) {
                 queue.waiting.remove(&arrival);
-                self.tidy(name);
+                self.remove_if_unused(name);
             }
         }
     }
 
     /// Returns the key's bytes, if it has waiters or an active round.
-    pub fn key(&self, name: Name) -> Option<&[u8]> {
+    pub fn key(&self, name: KeyId) -> Option<&[u8]> {
         self.queues.get(&name).map(|queue| &*queue.key)
     }
 
     /// Returns whether the key needs a new round: no round is active, and a waiter accepts a value of type `kind`
     /// (`None` for a missing key).
-    pub fn is_wanted(&self, name: Name, kind: Option<Kind>) -> bool {
+    pub fn is_wanted(&self, name: KeyId, kind: Option<Kind>) -> bool {
         let wants =
             |queue: &Queue| queue.round.is_none() && queue.waiting.values().any(|waiting| waiting.want.is_met_by(kind));
         self.queues.get(&name).is_some_and(wants)
     }
 
     /// Returns all keys of a database that have a queue.
-    pub fn in_database(&self, db: usize) -> Vec<Name> {
+    pub fn in_database(&self, db: usize) -> Vec<KeyId> {
         self.queues.keys().filter(|name| name.db == db).copied().collect()
     }
 
     /// Starts a round. The caller must hold the key's lock. Returns false if the key has no waiters or a round is
     /// already active.
-    pub fn begin_round(&mut self, name: Name) -> bool {
+    pub fn begin_round(&mut self, name: KeyId) -> bool {
         let Some(queue) = self.queues.get_mut(&name).filter(|queue| queue.round.is_none()) else { return false };
         queue.round = Some(0);
         true
     }
 
     /// Returns the next waiter to serve, given the key's current type and value. Returning `None` ends the round.
-    pub fn next_turn(&mut self, name: Name, kind: Option<Kind>, value: &Seen<'_>) -> Option<Turn> {
-        let is_worth_it = |want: &Want| want.is_met_by(kind) && want.news.is_in(value);
+    pub fn next_turn(&mut self, name: KeyId, kind: Option<Kind>, value: &ValueView<'_>) -> Option<Turn> {
+        let is_worth_it = |want: &WaitCondition| want.is_met_by(kind) && want.news.is_met_by(value);
         let queue = self.queues.get_mut(&name)?;
-        let next = queue.behind(queue.round?).find(|(_, next)| is_worth_it(&next.want));
+        let next = queue.after(queue.round?).find(|(_, next)| is_worth_it(&next.want));
         let next = next.map(|(arrival, next)| (*arrival, next.turn));
         queue.round = next.map(|(arrival, _)| arrival);
-        self.tidy(name);
+        self.remove_if_unused(name);
         next.map(|(_, turn)| turn)
     }
 
     /// If the current waiter only reads, returns up to `limit` later read-only waiters from the same shard that `value`
     /// satisfies, to be served with it.
-    pub fn fellow_readers(&self, name: Name, turn: Turn, value: &Seen<'_>, limit: usize) -> Vec<Turn> {
+    pub fn batched_readers(&self, name: KeyId, turn: Turn, value: &ValueView<'_>, limit: usize) -> Vec<Turn> {
         let Some((queue, arrival)) = self.queues.get(&name).and_then(|queue| Some((queue, queue.round?))) else {
             return Vec::new();
         };
         if !queue.waiting.get(&arrival).is_some_and(|waiting| waiting.want.only_reads()) {
             return Vec::new();
         }
-        let readers = queue.behind(arrival).map(|(_, waiting)| waiting);
+        let readers = queue.after(arrival).map(|(_, waiting)| waiting);
         let fellows =
-            readers.filter(|waiting| waiting.turn.waiter.core == turn.waiter.core && waiting.want.only_reads());
-        fellows.filter(|waiting| waiting.want.news.is_in(value)).map(|waiting| waiting.turn).take(limit).collect()
+            readers.filter(|waiting| waiting.turn.waiter.shard == turn.waiter.shard && waiting.want.only_reads());
+        fellows.filter(|waiting| waiting.want.news.is_met_by(value)).map(|waiting| waiting.turn).take(limit).collect()
     }
 
     /// Ends a round before all waiters have had a turn.
-    pub fn break_off(&mut self, name: Name) {
+    pub fn abort_round(&mut self, name: KeyId) {
         if let Some(queue) = self.queues.get_mut(&name) {
             queue.round = None;
-            self.tidy(name);
+            self.remove_if_unused(name);
         }
     }
 
@@ -230,7 +230,7 @@ impl WaiterTable {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
         let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();
         if !taken.is_empty() {
-            self.places.retain(|_, places| {
+            self.positions.retain(|_, places| {
                 places.retain(|(name, _)| !slots.contains(&name.slot));
                 !places.is_empty()
             });
@@ -239,7 +239,7 @@ impl WaiterTable {
     }
 
     /// Adds queues from another shard, preserving the order of their waiters.
-    pub fn take_in(&mut self, queues: Vec<MovedQueue>) {
+    pub fn insert_moved(&mut self, queues: Vec<MovedQueue>) {
         for MovedQueue { name, queue } in queues {
             for Waiting { turn, want } in queue.waiting.into_values() {
                 self.wait(name, &queue.key, turn, want);
@@ -247,7 +247,7 @@ impl WaiterTable {
         }
     }
 
-    fn tidy(&mut self, name: Name) {
+    fn remove_if_unused(&mut self, name: KeyId) {
         if self.queues.get(&name).is_some_and(|queue| queue.waiting.is_empty() && queue.round.is_none()) {
             self.queues.remove(&name);
         }

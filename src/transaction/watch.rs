@@ -134,7 +134,7 @@ impl WatchTable {
     }
 
     /// Adds versions from another shard. Future versions are higher than any that either shard has issued.
-    pub fn take_in(&mut self, versions: MovedVersions) {
+    pub fn insert_moved(&mut self, versions: MovedVersions) {
         self.last = self.last.max(versions.last);
         self.keys.extend(versions.keys);
     }
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_never_comes_again() {
+    fn versions_are_never_reused() {
         let mut table = WatchTable::default();
         let hash = KeyHash { slot: 1, hash: 2 };
         let watched = |version| Watched { db: 0, hash, key: Box::default(), version, expired: false };

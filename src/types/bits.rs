@@ -12,7 +12,7 @@ pub enum Bit {
 }
 
 /// A bit range split at byte boundaries: whole bytes in the middle, and a masked byte at each end.
-struct Cut<'a> {
+struct SplitRange<'a> {
     /// The first byte's index, its value, and the mask of its bits that are in the range.
     first: (usize, u8, u8),
     /// Index of the first whole byte.
@@ -22,20 +22,20 @@ struct Cut<'a> {
 }
 
 /// Splits `range` at byte boundaries. It must be non-empty and lie within `bytes`.
-fn cut(bytes: &[u8], range: Range<u64>) -> Cut<'_> {
+fn split_range(bytes: &[u8], range: Range<u64>) -> SplitRange<'_> {
     debug_assert!(!range.is_empty() && range.end <= bytes.len() as u64 * 8);
     let (first, last) = ((range.start / 8) as usize, ((range.end - 1) / 8) as usize);
     let from_start = 0xff_u8 >> (range.start % 8);
     let to_end = 0xff_u8 << (7 - (range.end - 1) % 8);
     if first == last {
-        return Cut {
+        return SplitRange {
             first: (first, bytes[first], from_start & to_end),
             middle_at: first + 1,
             middle: &[],
             last: None,
         };
     }
-    Cut {
+    SplitRange {
         first: (first, bytes[first], from_start),
         middle_at: first + 1,
         middle: &bytes[first + 1..last],
@@ -48,7 +48,7 @@ pub fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
     if range.is_empty() {
         return 0;
     }
-    let cut = cut(bytes, range);
+    let cut = split_range(bytes, range);
     let edges = [Some(cut.first), cut.last];
     let at_edges: u32 = edges.iter().flatten().map(|(_, byte, mask)| (byte & mask).count_ones()).sum();
     popcount(cut.middle) + u64::from(at_edges)
@@ -74,7 +74,7 @@ pub fn find(bytes: &[u8], wanted: Bit, range: Range<u64>) -> Option<u64> {
     if range.is_empty() {
         return None;
     }
-    let cut = cut(bytes, range);
+    let cut = split_range(bytes, range);
     let in_edge = |(at, byte, mask): (usize, u8, u8)| {
         let candidates = mask & if wanted == Bit::One { byte } else { !byte };
         (candidates != 0).then(|| at as u64 * 8 + u64::from(candidates.leading_zeros()))

@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_bytes_come_back(
+        fn all_bytes_round_trip(
             pieces in prop::collection::vec(prop::sample::select(vec![&b"\xef\xbf\xbd"[..], b"\xe9", b"e", b"9", b"\xef"]), 0..12),
         ) {
             prop_assert_eq!(decode(&encode(&pieces.concat())), pieces.concat());

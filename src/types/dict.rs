@@ -40,9 +40,9 @@ const NODE_BITS: u8 = 8;
 /// Maximum bits of the root directory, reached above 10^10 elements.
 const ROOT_BITS: u8 = 20;
 /// Maximum number of hash bits that the directories resolve.
-pub const MOST_DEPTH: u8 = ROOT_BITS + NODE_BITS;
+pub const MAX_DEPTH: u8 = ROOT_BITS + NODE_BITS;
 /// Two sibling nodes merge if they have at most this many segments in total.
-const MERGED_SEGMENTS: usize = 1 << (NODE_BITS - 1);
+const MAX_MERGED_SEGMENTS: usize = 1 << (NODE_BITS - 1);
 /// Average spare capacity of a segment in elements: half a growth step.
 const MEAN_SPARE_ELEMENTS: usize = 8;
 /// Average number of node slots per segment.
@@ -100,7 +100,7 @@ pub struct Dict<E: Element> {
     segments: usize,
     /// Total allocation size of the elements.
     element_bytes: usize,
-    doomed: Vec<Option<Arc<Node<E>>>>,
+    pending_free: Vec<Option<Arc<Node<E>>>>,
 }
 
 impl<E: Element> Default for Dict<E> {
@@ -112,7 +112,7 @@ impl<E: Element> Default for Dict<E> {
 impl<E: Element> Dict<E> {
     pub fn new() -> Self {
         let node = Node { segments: Directory::new(Segment::new()) };
-        Self { nodes: Directory::new(node), len: 0, segments: 1, element_bytes: 0, doomed: Vec::new() }
+        Self { nodes: Directory::new(node), len: 0, segments: 1, element_bytes: 0, pending_free: Vec::new() }
     }
 
     #[inline]
@@ -174,7 +174,7 @@ impl<E: Element> Dict<E> {
         self.element_bytes += element.heap_bytes();
         loop {
             let segment = self.segment_mut(hash);
-            if !segment.is_full() || segment.depth() == MOST_DEPTH {
+            if !segment.is_full() || segment.depth() == MAX_DEPTH {
                 segment.push(hash, element);
                 return;
             }
@@ -236,9 +236,9 @@ impl<E: Element> Dict<E> {
     fn split(&mut self, position: u64) {
         let node = self.nodes.get_mut(position);
         let depth = node.segments.get(position).depth();
-        if depth == node.segments.reach() && node.segments.bits() == NODE_BITS {
+        if depth == node.segments.resolved_bits() && node.segments.bits() == NODE_BITS {
             let node_depth = node.depth();
-            let upper = node.segments.cut();
+            let upper = node.segments.split_off_upper();
             self.nodes.split(position, node_depth, Node { segments: upper });
         }
         let segments = &mut self.nodes.get_mut(position).segments;
@@ -266,7 +266,7 @@ impl<E: Element> Dict<E> {
         let node = self.nodes.get(position);
         let depth = node.depth();
         let fits = |sibling: &Node<E>| {
-            node.segments.len() + sibling.segments.len() <= MERGED_SEGMENTS
+            node.segments.len() + sibling.segments.len() <= MAX_MERGED_SEGMENTS
                 && node.segments.bits().max(sibling.segments.bits()) < NODE_BITS
         };
         if !self.nodes.sibling(position, depth).is_some_and(fits) {
@@ -288,18 +288,18 @@ impl<E: Element> Dict<E> {
     pub fn drop_some(&mut self, budget: usize) -> bool {
         if self.len > 0 {
             let old = std::mem::take(self);
-            self.doomed = old.doomed;
+            self.pending_free = old.pending_free;
             // The table may have been refilled before everything was freed. That is rare, and costs only a few pointers
             // per element.
-            self.doomed.extend(old.nodes.into_slots());
+            self.pending_free.extend(old.nodes.into_slots());
         }
-        let left = drop_from_end(&mut self.doomed, budget, |node, budget| {
+        let left = drop_from_end(&mut self.pending_free, budget, |node, budget| {
             let left = drop_from_end(node.segments.slots_mut(), budget, |segment, budget| {
                 let freed = segment.drop_some(budget);
                 (freed, if segment.len() == 0 { Emptied::Yes } else { Emptied::NotYet })
             });
             (budget - left, if left > 0 { Emptied::Yes } else { Emptied::NotYet })
         });
-        left == 0 && !self.doomed.is_empty()
+        left == 0 && !self.pending_free.is_empty()
     }
 }

@@ -92,7 +92,7 @@ fn split_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8],
 /// Parses `<marker>[sign]<digits>`, or empty input as 0. A huge exponent saturates.
 fn scan_exponent(text: &[u8], marker: u8) -> Option<i64> {
     /// Too large for any number of digits to offset, and small enough that sums cannot overflow.
-    const ABSURD: i64 = 1 << 60;
+    const MAX_EXPONENT: i64 = 1 << 60;
     let Some((&first, rest)) = text.split_first() else { return Some(0) };
     if first.to_ascii_lowercase() != marker {
         return None;
@@ -107,7 +107,7 @@ fn scan_exponent(text: &[u8], marker: u8) -> Option<i64> {
     }
     let magnitude =
         digits.iter().fold(0i64, |value, digit| value.saturating_mul(10).saturating_add(i64::from(digit - b'0')));
-    let magnitude = magnitude.min(ABSURD);
+    let magnitude = magnitude.min(MAX_EXPONENT);
     Some(if negative { -magnitude } else { magnitude })
 }
 

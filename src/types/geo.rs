@@ -15,7 +15,7 @@ mod tests;
 
 use std::ops::Range;
 
-pub use area::{Cells, Figure, Unit};
+pub use area::{Cells, GeoShape, Unit};
 
 pub const MIN_LONGITUDE: f64 = -180.0;
 pub const MAX_LONGITUDE: f64 = 180.0;
@@ -23,7 +23,7 @@ pub const MAX_LONGITUDE: f64 = 180.0;
 pub const MIN_LATITUDE: f64 = -85.05112878;
 pub const MAX_LATITUDE: f64 = 85.05112878;
 /// Bits per coordinate in a score.
-const MOST_STEPS: u32 = 26;
+const MAX_STEPS: u32 = 26;
 const EARTH_RADIUS_M: f64 = 6_372_797.560856;
 /// Length of a geohash string as GEOHASH prints it.
 pub const TEXT_LEN: usize = 11;
@@ -47,7 +47,7 @@ struct Cell {
 
 /// The bounds of a cell in degrees.
 #[derive(Clone, Copy, Debug)]
-struct Borders {
+struct Bounds {
     longitude: (f64, f64),
     latitude: (f64, f64),
 }
@@ -62,12 +62,12 @@ impl Point {
 
     /// Returns the point's score in a sorted set.
     pub fn score(self) -> f64 {
-        Cell::of(self, MOST_STEPS, (MIN_LATITUDE, MAX_LATITUDE)).bits as f64
+        Cell::of(self, MAX_STEPS, (MIN_LATITUDE, MAX_LATITUDE)).bits as f64
     }
 
     /// Returns the centre of the cell that `score` identifies, as GEOPOS prints it.
     pub fn of_score(score: f64) -> Self {
-        let borders = Cell { bits: bits_of(score), steps: MOST_STEPS }.borders();
+        let borders = Cell { bits: bits_of(score), steps: MAX_STEPS }.borders();
         let middle = |(low, high): (f64, f64)| (low + high) / 2.0;
         Self {
             longitude: middle(borders.longitude).clamp(MIN_LONGITUDE, MAX_LONGITUDE),
@@ -95,10 +95,10 @@ impl Point {
     /// Returns the standard geohash, as GEOHASH prints it. It covers latitudes from pole to pole, so its bits differ
     /// from the score's. There are only 52 bits and the last digit would need three more, so that digit is always 0.
     pub fn text(self) -> [u8; TEXT_LEN] {
-        let hash = Cell::of(self, MOST_STEPS, (-90.0, 90.0)).bits;
+        let hash = Cell::of(self, MAX_STEPS, (-90.0, 90.0)).bits;
         let mut text = [DIGITS[0]; TEXT_LEN];
         for (at, digit) in text[..TEXT_LEN - 1].iter_mut().enumerate() {
-            let below = 2 * MOST_STEPS as usize - (at + 1) * BITS_PER_DIGIT;
+            let below = 2 * MAX_STEPS as usize - (at + 1) * BITS_PER_DIGIT;
             *digit = DIGITS[(hash >> below & 0x1f) as usize];
         }
         text
@@ -142,13 +142,13 @@ impl Cell {
         Self { bits: spread(latitude) | spread(longitude) << 1, steps }
     }
 
-    fn borders(self) -> Borders {
+    fn borders(self) -> Bounds {
         let cells = (1u64 << self.steps) as f64;
         let between = |index: u32, low: f64, high: f64| {
             let border = |index: f64| low + index / cells * (high - low);
             (border(f64::from(index)), border(f64::from(index.wrapping_add(1))))
         };
-        Borders {
+        Bounds {
             longitude: between(gather(self.bits >> 1), MIN_LONGITUDE, MAX_LONGITUDE),
             latitude: between(gather(self.bits), MIN_LATITUDE, MAX_LATITUDE),
         }
@@ -168,7 +168,7 @@ impl Cell {
 
     /// Returns the range of scores in this cell.
     fn scores(self) -> Range<f64> {
-        let below = 2 * (MOST_STEPS - self.steps);
+        let below = 2 * (MAX_STEPS - self.steps);
         (self.bits << below) as f64..((self.bits + 1) << below) as f64
     }
 }

@@ -17,7 +17,7 @@ mod expiry_index;
 #[cfg(test)]
 mod tests;
 
-use crate::base::memory::Moves;
+use crate::base::memory::DefragStats;
 use crate::types::dict::{self, Dict};
 pub use crate::types::member::Pair;
 use expiry_index::{Deadline, ExpiryIndex};
@@ -28,7 +28,7 @@ const RANDOM_TRIES: usize = 32;
 const RANDOM_WALK: usize = 4096;
 
 /// The latest possible field expiry, as in Redis 7.4: about 2200 years after the epoch.
-pub const MOST_EXPIRE_AT_MS: u64 = (1 << 46) - 1;
+pub const MAX_EXPIRE_AT_MS: u64 = (1 << 46) - 1;
 
 /// The limits of the compact encoding: `hash-max-listpack-entries` and `hash-max-listpack-value`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +64,11 @@ pub enum Ttl {
 
 /// A field's state before a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Prior {
+pub struct FieldState {
     pub expire_at_ms: Option<u64>,
 }
 
-impl Prior {
+impl FieldState {
     #[inline]
     pub fn is_live(self, now_ms: u64) -> bool {
         is_live(self.expire_at_ms, now_ms)
@@ -82,8 +82,8 @@ pub fn is_live(expire_at_ms: Option<u64>, now_ms: u64) -> bool {
 }
 
 /// Clamps an expiry to the storable range.
-fn kept_expiry(expire_at_ms: Option<u64>) -> Option<u64> {
-    expire_at_ms.map(|at_ms| at_ms.clamp(1, MOST_EXPIRE_AT_MS))
+fn clamp_expiry(expire_at_ms: Option<u64>) -> Option<u64> {
+    expire_at_ms.map(|at_ms| at_ms.clamp(1, MAX_EXPIRE_AT_MS))
 }
 
 /// The result of [`Hash::expire_some`].
@@ -140,7 +140,7 @@ impl Hash {
     }
 
     /// Defragments one segment of fields per call. See [`Dict::relocate`].
-    pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
+    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         self.fields.relocate(position, moves, Pair::relocate)
     }
 
@@ -184,13 +184,13 @@ impl Hash {
     }
 
     /// Returns the field's state even if it has expired, or `None` if it is absent.
-    pub fn prior(&self, field: &[u8]) -> Option<Prior> {
-        self.fields.get(dict::hash(field), field).map(|pair| Prior { expire_at_ms: pair.expire_at_ms() })
+    pub fn field_state(&self, field: &[u8]) -> Option<FieldState> {
+        self.fields.get(dict::hash(field), field).map(|pair| FieldState { expire_at_ms: pair.expire_at_ms() })
     }
 
     /// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
     /// existing.
-    pub fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<Prior> {
+    pub fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
         let hash = dict::hash(field);
         let replaced = self.fields.update(hash, field, |pair| {
             let before = pair.expire_at_ms();
@@ -202,44 +202,44 @@ impl Hash {
             self.fields.insert(hash, Pair::new(field, value, None));
             return None;
         };
-        self.note(hash, before, after);
-        Some(Prior { expire_at_ms: before })
+        self.update_expiry_index(hash, before, after);
+        Some(FieldState { expire_at_ms: before })
     }
 
     /// Adds a field, for bulk loading. Returns `false` and changes nothing if the field exists.
     pub fn load(&mut self, field: &[u8], value: &[u8], expire_at_ms: Option<u64>) -> bool {
         let hash = dict::hash(field);
-        let expire_at_ms = kept_expiry(expire_at_ms);
+        let expire_at_ms = clamp_expiry(expire_at_ms);
         let is_new = self.fields.insert_with(hash, field, || Pair::new(field, value, expire_at_ms));
         if is_new {
-            self.note(hash, None, expire_at_ms);
+            self.update_expiry_index(hash, None, expire_at_ms);
         }
         is_new
     }
 
     /// Removes a field and returns its previous state.
-    pub fn delete(&mut self, field: &[u8]) -> Option<Prior> {
+    pub fn delete(&mut self, field: &[u8]) -> Option<FieldState> {
         let hash = dict::hash(field);
         let expire_at_ms = self.fields.remove(hash, field)?.expire_at_ms();
-        self.note(hash, expire_at_ms, None);
-        Some(Prior { expire_at_ms })
+        self.update_expiry_index(hash, expire_at_ms, None);
+        Some(FieldState { expire_at_ms })
     }
 
     /// Sets or clears a field's expiry. Returns its previous state, or `None` if it is absent.
-    pub fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> Option<Prior> {
+    pub fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> Option<FieldState> {
         let hash = dict::hash(field);
         let before = self.fields.get(hash, field)?.expire_at_ms();
-        let expire_at_ms = kept_expiry(expire_at_ms);
+        let expire_at_ms = clamp_expiry(expire_at_ms);
         if before != expire_at_ms {
             self.fields.update(hash, field, |pair| pair.set_expire_at_ms(expire_at_ms));
-            self.note(hash, before, expire_at_ms);
+            self.update_expiry_index(hash, before, expire_at_ms);
         }
-        Some(Prior { expire_at_ms: before })
+        Some(FieldState { expire_at_ms: before })
     }
 
     /// Updates the expiry index after a field's expiry has changed.
     #[inline]
-    fn note(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
+    fn update_expiry_index(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
         if before == after {
             return;
         }

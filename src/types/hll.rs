@@ -112,10 +112,10 @@ pub fn validate(value: &[u8]) -> Result<Encoding, Error> {
 ///
 /// The caller must call [`invalidate_cache`] once after a command's elements, even if it created the value without any.
 pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Error> {
-    let hit = Hit::of(element);
+    let hit = RegisterUpdate::of(element);
     match validate(value)? {
         Encoding::Dense => Ok(dense::raise(&mut value[HEADER_BYTES..], hit)),
-        Encoding::Sparse => sparse::raise(value, hit, sparse_max_bytes, &mut sparse::Trail::default()),
+        Encoding::Sparse => sparse::raise(value, hit, sparse_max_bytes, &mut sparse::SearchHint::default()),
     }
 }
 
@@ -123,12 +123,12 @@ pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Resu
 /// not dense.
 pub fn add_in_place(value: &mut [u8], element: &[u8]) -> Option<bool> {
     let dense = validate(value) == Ok(Encoding::Dense);
-    dense.then(|| dense::raise(&mut value[HEADER_BYTES..], Hit::of(element)))
+    dense.then(|| dense::raise(&mut value[HEADER_BYTES..], RegisterUpdate::of(element)))
 }
 
 /// Returns whether [`add`] would change a register, so that the caller copies a value only if it will be written.
 pub fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
-    let hit = Hit::of(element);
+    let hit = RegisterUpdate::of(element);
     let register = match validate(value)? {
         Encoding::Dense => dense::get(&value[HEADER_BYTES..], hit.index),
         Encoding::Sparse => sparse::get(value, hit.index)?,
@@ -226,13 +226,13 @@ impl Union {
     /// [`create`]. It becomes dense if any input was dense, and its cached estimate is marked as stale.
     pub fn write_to(&self, destination: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Error> {
         let mut encoding = validate(destination)?;
-        let mut trail = sparse::Trail::default();
+        let mut trail = sparse::SearchHint::default();
         for (index, &pattern) in self.registers.iter().enumerate() {
             if self.dense || encoding == Encoding::Dense {
                 break;
             }
             if pattern > 0 {
-                sparse::raise(destination, Hit { index, pattern }, sparse_max_bytes, &mut trail)?;
+                sparse::raise(destination, RegisterUpdate { index, pattern }, sparse_max_bytes, &mut trail)?;
                 encoding = validate(destination)?;
             }
         }
@@ -285,13 +285,13 @@ pub fn self_test(seed: u64) -> Result<(), String> {
 
 /// The register that an element maps to, and the value that it raises the register to.
 #[derive(Clone, Copy, Debug)]
-struct Hit {
+struct RegisterUpdate {
     index: usize,
     /// Position of the lowest set bit above the index bits, from 1 to 51.
     pattern: u8,
 }
 
-impl Hit {
+impl RegisterUpdate {
     fn of(element: &[u8]) -> Self {
         let hash = murmur_hash_64a(element, SEED);
         // A sentinel bit above the pattern bits ends the search.

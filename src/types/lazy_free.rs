@@ -10,36 +10,36 @@ use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Object;
-use super::list::Debris;
+use super::list::TrimmedNodes;
 use crate::base::memory;
 
 /// An item in the lazy-free queue.
 enum Pending {
     Object(Object),
     /// Nodes trimmed from a list that is still in use.
-    Debris(Debris),
+    Trimmed(TrimmedNodes),
 }
 
 impl Pending {
     fn heap_bytes(&self) -> usize {
         match self {
             Pending::Object(object) => object.heap_bytes(),
-            Pending::Debris(debris) => debris.heap_bytes(),
+            Pending::Trimmed(debris) => debris.heap_bytes(),
         }
     }
 
     fn drop_some(&mut self, budget: usize) -> bool {
         match self {
             Pending::Object(object) => object.drop_some(budget),
-            Pending::Debris(debris) => debris.drop_some(budget),
+            Pending::Trimmed(debris) => debris.drop_some(budget),
         }
     }
 }
 
 /// Maximum elements of an object that is freed immediately, which takes a few microseconds.
-const AT_ONCE: usize = 256;
+const MAX_IMMEDIATE_ELEMENTS: usize = 256;
 /// Maximum heap size of an object that is freed immediately. An object with few entries can still own many allocations.
-const BYTES_AT_ONCE: usize = 64 << 10;
+const MAX_IMMEDIATE_BYTES: usize = 64 << 10;
 
 /// Bytes queued on all threads.
 static ALL_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -52,27 +52,27 @@ thread_local! {
 }
 
 /// Enables lazy freeing on this thread, which must then call [`free_some`] whenever [`is_empty`] is false.
-pub fn open() {
+pub fn enable() {
     OPEN.set(true);
 }
 
 /// Frees an unreachable object, immediately if it is small and otherwise incrementally.
 pub fn free_later(object: Box<Object>) {
-    let is_small = object.len() <= AT_ONCE && object.heap_bytes() <= BYTES_AT_ONCE;
-    if is_small || !is_open() {
+    let is_small = object.len() <= MAX_IMMEDIATE_ELEMENTS && object.heap_bytes() <= MAX_IMMEDIATE_BYTES;
+    if is_small || !is_enabled() {
         return drop(object);
     }
     enqueue(Pending::Object(*object));
 }
 
 /// Frees nodes trimmed from a list, incrementally if there are many.
-pub fn free_debris_later(debris: Debris) {
-    if debris.len() > AT_ONCE as u64 && is_open() {
-        enqueue(Pending::Debris(debris));
+pub fn free_trimmed_later(debris: TrimmedNodes) {
+    if debris.len() > MAX_IMMEDIATE_ELEMENTS as u64 && is_enabled() {
+        enqueue(Pending::Trimmed(debris));
     }
 }
 
-fn is_open() -> bool {
+fn is_enabled() -> bool {
     // Thread-locals may already be destroyed while the thread exits.
     OPEN.try_with(Cell::get).unwrap_or(false)
 }
@@ -131,9 +131,9 @@ mod tests {
 
     /// A step must not traverse the parts that it does not free, or this test would take minutes.
     #[test]
-    fn each_step_is_as_long_as_what_it_frees() {
+    fn step_time_is_proportional_to_the_memory_freed() {
         const CONSUMERS: usize = 300_000;
-        open();
+        enable();
         let mut stream = Stream::new();
         assert!(stream.create_group(b"group", Id::MIN, None));
         let group = stream.group_mut(b"group").expect("it was created");

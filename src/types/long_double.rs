@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses_is_refused() {
+    fn input_that_redis_rejects_is_rejected() {
         for text in [
             "1e5000",
             "1e-5000",
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn infinities_are_read_but_no_result() {
+    fn infinities_parse_but_are_not_finite() {
         for (a, b, text) in
             [("0", "inf", "inf"), ("-INF", "1e4932", "-inf"), ("inf", "-infinity", "nan"), ("inf", "inf", "inf")]
         {
@@ -325,7 +325,7 @@ mod tests {
         }
 
         #[test]
-        fn small_sums_of_money_show_no_binary_dust(a in -3000i64..3000, b in -3000i64..3000) {
+        fn small_decimal_sums_show_no_rounding_error(a in -3000i64..3000, b in -3000i64..3000) {
             let text = |cents: i64| {
                 let digits = format!("{}{}.{:02}", if cents < 0 { "-" } else { "" }, cents.abs() / 100, cents.abs() % 100);
                 digits.trim_end_matches('0').trim_end_matches('.').to_owned()

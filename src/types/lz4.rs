@@ -17,29 +17,29 @@ pub enum Packing {
 }
 
 /// Maximum number of runs skipped after a failed compression attempt.
-const MAX_PATIENCE: u8 = 63;
+const MAX_SKIPPED_RUNS: u8 = 63;
 
 /// Exponential backoff for compression: after attempts that saved nothing, more and more runs are skipped.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Attempts {
-    patience: u8,
-    left_out: u8,
+pub struct CompressionBackoff {
+    runs_to_skip: u8,
+    skipped: u8,
 }
 
-impl Attempts {
+impl CompressionBackoff {
     pub fn next(&mut self) -> Packing {
-        if self.left_out < self.patience {
-            self.left_out += 1;
+        if self.skipped < self.runs_to_skip {
+            self.skipped += 1;
             return Packing::Plain;
         }
         Packing::Compressed
     }
 
-    pub fn learn(&mut self, became: Packing) {
-        self.left_out = 0;
-        self.patience = match became {
+    pub fn record_result(&mut self, became: Packing) {
+        self.skipped = 0;
+        self.runs_to_skip = match became {
             Packing::Compressed => 0,
-            Packing::Plain => (2 * self.patience + 1).min(MAX_PATIENCE),
+            Packing::Plain => (2 * self.runs_to_skip + 1).min(MAX_SKIPPED_RUNS),
         };
     }
 }
@@ -84,13 +84,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_shrink_is_tried_ever_more_rarely() {
-        let mut attempts = Attempts::default();
+    fn incompressible_runs_cause_exponential_backoff() {
+        let mut attempts = CompressionBackoff::default();
         let mut tried = |became: Packing| {
             let tries = (0..1000).filter(|_| {
                 let tried = attempts.next() == Packing::Compressed;
                 if tried {
-                    attempts.learn(became);
+                    attempts.record_result(became);
                 }
                 tried
             });
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_there_and_back() {
+    fn runs_round_trip() {
         let (mut lz4, mut room) = (Lz4::default(), Vec::new());
         let run = b"the same again and again ".repeat(20);
         let packed = lz4.compress(&run).expect("it shrinks").to_vec();

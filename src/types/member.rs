@@ -35,8 +35,8 @@ const ADDRESS_BITS: u32 = 48;
 const ADDRESS: usize = (1 << ADDRESS_BITS) - 1;
 
 /// Maximum reference count of a block.
-pub const MOST_OWNERS: u8 = 0x7f;
-const FLAG: u8 = 0x80;
+pub const MAX_OWNERS: u8 = 0x7f;
+const EXPIRY_FLAG: u8 = 0x80;
 
 const HEAD_BYTES: usize = 1;
 const EXPIRY_BYTES: usize = 8;
@@ -99,14 +99,14 @@ impl<S: Shape> Block<S> {
 
     #[inline]
     fn is_flagged(&self) -> bool {
-        self.head().load(Ordering::Relaxed) & FLAG != 0
+        self.head().load(Ordering::Relaxed) & EXPIRY_FLAG != 0
     }
 
     /// Returns whether this is the only owner. With `&mut self`, that stays true until the borrow ends.
     #[inline]
-    fn is_alone(&mut self) -> bool {
+    fn is_unique(&mut self) -> bool {
         // Acquire: reads by former owners must happen before the writes that follow.
-        self.head().load(Ordering::Acquire) & MOST_OWNERS == 1
+        self.head().load(Ordering::Acquire) & MAX_OWNERS == 1
     }
 
     #[inline]
@@ -142,7 +142,7 @@ impl<S: Shape> Block<S> {
 
     /// Reallocates the block if it is unshared and on a sparse page. Returns the bytes moved.
     fn relocate(&mut self) -> usize {
-        if !is_sparse(self.head()) || !self.is_alone() {
+        if !is_sparse(self.head()) || !self.is_unique() {
             return 0;
         }
         *self = self.copy();
@@ -153,7 +153,7 @@ impl<S: Shape> Block<S> {
     #[cold]
     fn copy(&self) -> Self {
         let size = self.size();
-        let flags = self.head().load(Ordering::Relaxed) & FLAG;
+        let flags = self.head().load(Ordering::Relaxed) & EXPIRY_FLAG;
         // SAFETY: the blocks are distinct and both have at least `size` bytes. The head is skipped, because other
         // owners may modify it concurrently.
         let mut copy = unsafe {
@@ -172,7 +172,7 @@ impl<S: Shape> Clone for Block<S> {
     fn clone(&self) -> Self {
         let head = self.head();
         let mut seen = head.load(Ordering::Relaxed);
-        while seen & MOST_OWNERS < MOST_OWNERS {
+        while seen & MAX_OWNERS < MAX_OWNERS {
             // Relaxed: this owner keeps the block alive.
             match head.compare_exchange_weak(seen, seen + 1, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return Self { tagged: self.tagged, shape: PhantomData },
@@ -188,8 +188,8 @@ impl<S: Shape> Drop for Block<S> {
     fn drop(&mut self) {
         // A sole owner stays the sole owner, so it can skip the atomic write. Otherwise, as in `Arc`, this owner's
         // reads must happen before the last owner frees the block.
-        if !self.is_alone() {
-            if self.head().fetch_sub(1, Ordering::Release) & MOST_OWNERS != 1 {
+        if !self.is_unique() {
+            if self.head().fetch_sub(1, Ordering::Release) & MAX_OWNERS != 1 {
                 return;
             }
             fence(Ordering::Acquire);
@@ -272,7 +272,7 @@ unsafe fn read_long_length(mut at: *const u8) -> (usize, *const u8) {
 
 /// Returns the size of `bytes` bytes including their length prefix.
 #[inline]
-fn with_length(bytes: usize) -> usize {
+fn prefixed_size(bytes: usize) -> usize {
     bytes + (bytes.max(1).ilog2() as usize) / 7 + 1
 }
 
@@ -282,7 +282,7 @@ impl Shape for MemberShape {
     #[inline]
     unsafe fn size(block: *const u8) -> usize {
         // SAFETY: a length follows the head.
-        HEAD_BYTES + with_length(unsafe { read_length(block.add(HEAD_BYTES)) }.0)
+        HEAD_BYTES + prefixed_size(unsafe { read_length(block.add(HEAD_BYTES)) }.0)
     }
 }
 
@@ -294,7 +294,7 @@ impl Member {
     pub fn new(name: &[u8]) -> Self {
         // SAFETY: the size is the sum of the head, the length and the name.
         Self(unsafe {
-            Block::new(HEAD_BYTES + with_length(name.len()), 0, |mut writer| {
+            Block::new(HEAD_BYTES + prefixed_size(name.len()), 0, |mut writer| {
                 writer.skip(HEAD_BYTES);
                 writer.put_with_length(name);
             })
@@ -318,7 +318,7 @@ fn field_at(head: u8) -> usize {
 
 /// Returns the size of a pair in bytes.
 fn pair_size(field: usize, value: usize, expire_at_ms: Option<u64>) -> usize {
-    HEAD_BYTES + expire_at_ms.map_or(0, |_| EXPIRY_BYTES) + with_length(field) + with_length(value)
+    HEAD_BYTES + expire_at_ms.map_or(0, |_| EXPIRY_BYTES) + prefixed_size(field) + prefixed_size(value)
 }
 
 impl Shape for PairShape {
@@ -330,7 +330,7 @@ impl Shape for PairShape {
             let head = AtomicU8::from_ptr(block.cast_mut()).load(Ordering::Relaxed);
             let (field, at) = read_length(block.add(field_at(head)));
             let (value, _) = read_length(at.add(field));
-            field_at(head) + with_length(field) + with_length(value)
+            field_at(head) + prefixed_size(field) + prefixed_size(value)
         }
     }
 }
@@ -342,7 +342,7 @@ pub struct Pair(Block<PairShape>);
 impl Pair {
     /// Creates a pair. `expire_at_ms` is Unix time in milliseconds.
     pub fn new(field: &[u8], value: &[u8], expire_at_ms: Option<u64>) -> Self {
-        let flags = if expire_at_ms.is_some() { FLAG } else { 0 };
+        let flags = if expire_at_ms.is_some() { EXPIRY_FLAG } else { 0 };
         // SAFETY: the size is the sum of the head, the expiry if flagged, and both length-prefixed texts.
         Self(unsafe {
             Block::new(pair_size(field.len(), value.len(), expire_at_ms), flags, |mut writer| {
@@ -386,7 +386,7 @@ impl Pair {
     pub fn set(&mut self, value: &[u8], expire_at_ms: Option<u64>) {
         let needed = pair_size(self.field().len(), value.len(), expire_at_ms);
         let same_place = expire_at_ms.is_some() == self.0.is_flagged();
-        if same_place && layout(needed) == layout(self.0.size()) && self.0.is_alone() {
+        if same_place && layout(needed) == layout(self.0.size()) && self.0.is_unique() {
             let mut writer = Writer { at: self.0.block() };
             // SAFETY: there is no other owner and the borrow is exclusive, so `value` cannot point into this block. The
             // block is large enough, because it has the required size class.
@@ -412,7 +412,7 @@ impl Pair {
         }
         if let Some(at_ms) = expire_at_ms
             && self.0.is_flagged()
-            && self.0.is_alone()
+            && self.0.is_unique()
         {
             // SAFETY: there is no other owner, the borrow is exclusive, and a flagged head is followed by an expiry.
             unsafe { Writer { at: self.0.block().add(HEAD_BYTES) }.put(&at_ms.to_ne_bytes()) };

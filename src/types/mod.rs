@@ -10,7 +10,7 @@
 
 pub mod bits;
 pub mod byte_text;
-pub mod dice;
+pub mod rng;
 pub mod dict;
 pub mod extendible;
 pub mod float_text;

@@ -124,10 +124,10 @@ pub fn parse_memory(text: &[u8]) -> Option<u64> {
 
 /// Returns the value as an integer if it is integral and its magnitude is at most 2^62. Redis prints such values as
 /// integers, and stores them as integers in a small sorted set. Negative zero becomes 0.
-pub fn whole(value: f64) -> Option<i64> {
-    const MOST: f64 = (1u64 << 62) as f64;
+pub fn as_integer(value: f64) -> Option<i64> {
+    const MAX_MAGNITUDE: f64 = (1u64 << 62) as f64;
     let whole = value as i64;
-    (value.abs() <= MOST && whole as f64 == value).then_some(whole)
+    (value.abs() <= MAX_MAGNITUDE && whole as f64 == value).then_some(whole)
 }
 
 /// Formats a number with 17 significant digits like C's `%.17g`, which distinguishes all doubles.
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_are_read_as_c_code_does_that_looks_at_the_end_only() {
+    fn lenient_parsing_matches_strtod_with_only_an_end_pointer_check() {
         for (text, value) in [
             ("", Some(0.0)),
             (" ", None),
@@ -288,20 +288,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_integer_comes_back(value: i64, unsigned: u64) {
+        fn any_integer_round_trips(value: i64, unsigned: u64) {
             prop_assert_eq!(parse_i64(value.to_string().as_bytes()), Some(value));
             prop_assert_eq!(parse_u64(unsigned.to_string().as_bytes()), Some(unsigned));
         }
 
         #[test]
-        fn what_is_read_prints_the_same(text in "-?[0-9]{0,21}") {
+        fn parsed_integers_print_unchanged(text in "-?[0-9]{0,21}") {
             if let Some(value) = parse_i64(text.as_bytes()) {
                 prop_assert_eq!(value.to_string(), text);
             }
         }
 
         #[test]
-        fn any_double_comes_back(bits: u64) {
+        fn any_double_round_trips(bits: u64) {
             let value = f64::from_bits(bits);
             prop_assume!(value.is_finite());
             prop_assert_eq!(parse_f64(format!("{value:e}").as_bytes()), Some(value));

@@ -6,7 +6,7 @@ use super::list::{self, List};
 use super::set::{self, Set};
 use super::stream::{self, Stream};
 use super::zset::{self, Zset};
-use crate::base::memory::Moves;
+use crate::base::memory::DefragStats;
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Kind {
 pub struct Encodings {
     pub hash: hash::Limits,
     pub list: list::encoding::Limit,
-    pub list_plain_ends: list::PlainEnds,
+    pub list_compress_depth: list::CompressDepth,
     pub set: set::compact::Limits,
     pub zset: zset::compact::Limits,
     pub hll_sparse_max_bytes: usize,
@@ -58,7 +58,7 @@ impl Default for Encodings {
         Self {
             hash: hash::Limits::DEFAULT,
             list: list::encoding::Limit::from_directive(-2),
-            list_plain_ends: list::PlainEnds::from_directive(0),
+            list_compress_depth: list::CompressDepth::from_directive(0),
             set: set::compact::Limits::default(),
             zset: zset::compact::Limits::REDIS,
             hll_sparse_max_bytes: 3000,
@@ -151,7 +151,7 @@ impl Object {
     /// Reallocates parts that are on sparse pages, so that the pages can be returned to the system. A list is moved in
     /// one call unless it is very large, a stream is never moved, and other types move a few elements per call. Returns
     /// the next position: 0 starts a pass, and a result of 0 ends it.
-    pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
+    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         match self {
             Object::List(list) => {
                 moves.bytes += list.relocate();

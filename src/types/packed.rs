@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_looks_like_a_number() {
+    fn non_canonical_numbers_stay_strings() {
         for text in [
             "",
             "-",

@@ -202,7 +202,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quoted_words_come_back(list in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..8)) {
+        fn quoted_words_round_trip(list in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..8)) {
             let line = list.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
             prop_assert_eq!(split_quoted(line.as_bytes()), Some(list));
         }

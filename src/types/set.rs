@@ -11,12 +11,12 @@ mod expiry;
 #[cfg(test)]
 mod tests;
 
-use crate::base::memory::Moves;
+use crate::base::memory::DefragStats;
 use crate::types::dict::{Dict, hash};
 use crate::types::hash::{Hash, is_live};
 use crate::types::member::Member;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
-use compact::{Add, Limits};
+use compact::{AddResult, Limits};
 
 /// Redis's encoding name for a full set.
 pub const FULL: &str = "hashtable";
@@ -98,7 +98,7 @@ impl Set {
     }
 
     /// Defragments one segment of members per call. See [`Dict::relocate`].
-    pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
+    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         let next = self.members.relocate(position, moves, Member::relocate);
         // Positions are hash values in both tables, so resuming at the smaller one skips nothing.
         let next_expiry = self.expiries.as_mut().map_or(0, |expiries| expiries.relocate(position, moves));
@@ -128,7 +128,7 @@ pub enum SetRef<'a> {
 
 impl<'a> SetRef<'a> {
     /// The empty set.
-    pub const NONE: SetRef<'static> = SetRef::Compact(&compact::NO_INTEGERS);
+    pub const NONE: SetRef<'static> = SetRef::Compact(&compact::EMPTY_INTSET);
 
     /// Returns a view of a full set that hides the members expired at `now_ms`.
     #[inline]
@@ -228,10 +228,10 @@ impl Draft {
     pub fn for_members_in(mut room: Vec<u8>, first: &[u8], count: usize, limits: &Limits) -> Self {
         let is_integer = matches!(Item::of(first), Item::Int(_));
         if is_integer && count <= limits.intset_entries {
-            room.extend_from_slice(&compact::NO_INTEGERS);
+            room.extend_from_slice(&compact::EMPTY_INTSET);
             Self::Compact(room)
         } else if count <= limits.listpack_entries {
-            room.extend_from_slice(&compact::NO_LIST);
+            room.extend_from_slice(&compact::EMPTY_LISTPACK);
             Self::Compact(room)
         } else {
             Self::Full(Set::new())
@@ -247,7 +247,7 @@ impl Draft {
 
     /// Prepares for adding `count` members: converts a compact set to a hash table if `count` alone exceeds its limit
     /// (`setTypeMaybeConvert`).
-    pub fn expect(&mut self, count: usize, limits: &Limits) {
+    pub fn prepare_for(&mut self, count: usize, limits: &Limits) {
         if let Self::Compact(set) = self
             && needs_full(set, count, limits)
         {
@@ -260,9 +260,9 @@ impl Draft {
         match self {
             Self::Full(set) => set.add(member),
             Self::Compact(set) => match compact::add(set, Item::of(member), limits) {
-                Add::Added => true,
-                Add::Present => false,
-                Add::TooMuch => {
+                AddResult::Added => true,
+                AddResult::Present => false,
+                AddResult::NeedsFull => {
                     let mut full = Set::from_compact(set);
                     full.push(member);
                     *self = Self::Full(full);
@@ -283,6 +283,6 @@ impl Draft {
 
 /// Returns whether adding `count` members converts a compact set to a hash table up front, whatever their values.
 pub fn needs_full(set: &[u8], count: usize, limits: &Limits) -> bool {
-    let most = if compact::is_integers(set) { limits.intset_entries } else { limits.listpack_entries };
+    let most = if compact::is_intset(set) { limits.intset_entries } else { limits.listpack_entries };
     count > most
 }

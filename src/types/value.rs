@@ -62,14 +62,14 @@ pub enum NewCollection<'a> {
 }
 
 /// A borrowed collection in its stored encoding.
-pub enum Held<'a, T> {
+pub enum CollectionRef<'a, T> {
     Packed(&'a [u8]),
     Full(&'a T),
 }
 
 /// A collection borrowed for writing. To change a packed one, pass the new bytes to
 /// [`KeyView::set_packed`](super::KeyView::set_packed).
-pub enum HeldMut<'a, T> {
+pub enum CollectionMut<'a, T> {
     Packed(&'a [u8]),
     Full(&'a mut T),
 }
@@ -109,7 +109,7 @@ impl Value {
 
 /// An owned value together with its key's expiry and encoding hint.
 #[derive(Clone, Debug)]
-pub struct Taken {
+pub struct DetachedValue {
     pub value: Value,
     /// Whether the encoding was `raw`, which is preserved even for a short string.
     pub raw: bool,

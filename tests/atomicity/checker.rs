@@ -30,7 +30,7 @@ const FIRST_BUDGET: usize = 2_000;
 const DEVIATION: usize = 30;
 /// Number of commands, in send order, whose replies are checked ahead of their turn.
 const LOOK_AHEAD: usize = 48;
-pub const MOST_CLIENTS: usize = 64;
+pub const MAX_CLIENTS: usize = 64;
 
 /// One command of a history.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ pub enum Verdict {
 struct State {
     data: Data,
     /// The slots that each client watches.
-    watched: [Slots; MOST_CLIENTS],
+    watched: [Slots; MAX_CLIENTS],
     /// Bitmask of the clients with a watched key that was touched.
     broken: u64,
     /// Bitmask of the clients whose current transaction is known to succeed. Their watched keys must not be touched.
@@ -102,7 +102,7 @@ struct Search<'a> {
     /// The WATCHes that are placed as late as possible, ordered by `answered`. They are not in the linked list.
     late: Vec<usize>,
     /// The branch priority of each command. The lowest is tried first.
-    turns: Vec<u64>,
+    priorities: Vec<u64>,
     facts: Vec<Facts>,
     /// For each value ID, the number of unplaced commands whose replies show it.
     needed: Vec<u32>,
@@ -122,7 +122,7 @@ pub fn check(ops: &[Op], start: &Data, values: &mut Values, budget: usize) -> Ve
     let mut portion = FIRST_BUDGET;
     for attempt in 0.. {
         let mut search = Search::new(ops, values, portion.min(budget - states), attempt);
-        let state = State { data: *start, watched: [0; MOST_CLIENTS], broken: 0, held: 0, late: 0 };
+        let state = State { data: *start, watched: [0; MAX_CLIENTS], broken: 0, held: 0, late: 0 };
         let found = search.explore(state);
         states += search.seen.len();
         if search.longest.len() > longest.len() {
@@ -182,7 +182,7 @@ impl<'a> Search<'a> {
             _ => op.deadline().saturating_add(rng.below(DEVIATION) as u64),
         };
         Search {
-            turns: ops.iter().map(&mut turn).collect(),
+            priorities: ops.iter().map(&mut turn).collect(),
             ops,
             values,
             left: listed.iter().filter(|&&i| !ops[i].optional()).count(),
@@ -224,7 +224,7 @@ impl<'a> Search<'a> {
         let mut around = Vec::new();
         let mut at = self.next[self.ops.len()];
         while at != self.ops.len() && self.ops[at].sent < self.ops[first].deadline() {
-            around.push((at, self.looks_at(at, state)));
+            around.push((at, self.dependencies(at, state)));
             at = self.next[at];
         }
         let mut set: Vec<usize> = vec![first];
@@ -232,7 +232,7 @@ impl<'a> Search<'a> {
         around.retain(|&(i, _)| i != first);
         while let Some(&i) = set.get(grown) {
             grown += 1;
-            let (looks_at, may_touch) = (self.looks_at(i, state), self.facts[i].may_touch);
+            let (looks_at, may_touch) = (self.dependencies(i, state), self.facts[i].may_touch);
             around.retain(|&(other, others_looks_at)| {
                 let meet = may_touch & (others_looks_at | self.facts[other].may_touch)
                     | self.facts[other].may_touch & looks_at;
@@ -247,9 +247,9 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the slots that a command depends on, plus those of the late WATCHes that take effect before it.
-    fn looks_at(&self, i: usize, state: &State) -> Slots {
+    fn dependencies(&self, i: usize, state: &State) -> Slots {
         let late = self.late[state.late..].iter().take_while(|&&watch| self.ops[watch].deadline() < self.ops[i].sent);
-        late.fold(self.facts[i].looks_at, |a, &watch| a | self.ops[watch].cmd.slots(self.ops[watch].database))
+        late.fold(self.facts[i].depends_on, |a, &watch| a | self.ops[watch].cmd.slots(self.ops[watch].database))
     }
 
     fn take(&mut self, i: usize) {
@@ -277,7 +277,7 @@ impl<'a> Search<'a> {
     }
 
     /// Applies the late WATCHes that were answered before `op` was sent. Returns whether there were any.
-    fn put_in_force(&self, state: &mut State, op: &Op) -> bool {
+    fn apply_late_watches(&self, state: &mut State, op: &Op) -> bool {
         let before = state.late;
         while let Some(&watch) = self.late.get(state.late).filter(|&&w| self.ops[w].deadline() < op.sent) {
             let op = &self.ops[watch];
@@ -294,7 +294,7 @@ impl<'a> Search<'a> {
         let (ops, client) = (self.ops, self.ops[i].client);
         let op = &ops[i];
         let mut state = *from;
-        let in_force = self.put_in_force(&mut state, op);
+        let in_force = self.apply_late_watches(&mut state, op);
         if op.out == Some(Out::Aborted) {
             let broken = op.watch.is_some() && state.broken & (1 << client) != 0;
             state.broken &= !(1 << client);
@@ -312,7 +312,7 @@ impl<'a> Search<'a> {
         let touched = op.cmd.run(op.database, &mut state.data, self.values, op.out.as_ref())?;
         if touched == 0 {
             // A command that could have an effect later, with the same reply or none, still needs a branch.
-            let idle = op.out.as_ref().map_or(op.cmd.only_looks(), |out| op.cmd.changed_nothing(out));
+            let idle = op.out.as_ref().map_or(op.cmd.is_read_only(), |out| op.cmd.changed_nothing(out));
             return Some((state, !in_force && idle));
         }
         let possible = Self::touch(&mut state, touched) && self.keeps_what_is_needed(i, from, &state, touched);
@@ -340,7 +340,7 @@ impl<'a> Search<'a> {
     }
 
     /// Places all commands that need no branching, and returns their number.
-    fn absorb(&mut self, state: &mut State) -> usize {
+    fn place_forced(&mut self, state: &mut State) -> usize {
         let before = self.order.len();
         loop {
             let placed = self.order.len();
@@ -357,13 +357,13 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether each upcoming reply is still possible: the value that it shows exists or can still be written.
-    fn hopeful(&self, state: &State) -> bool {
+    fn is_feasible(&self, state: &State) -> bool {
         let mut looked = 0;
         let mut at = self.next[self.ops.len()];
         while at != self.ops.len() && looked < LOOK_AHEAD {
             looked += 1;
             let missing = self.facts[at].needs.iter().filter(|&&(slot, id)| state.data[slot] != id);
-            if missing.into_iter().any(|&(slot, id)| !self.may_come(at, slot, id)) {
+            if missing.into_iter().any(|&(slot, id)| !self.may_be_written(at, slot, id)) {
                 return false;
             }
             at = self.next[at];
@@ -372,7 +372,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether some command can run before `reader` and leave `id` in `slot`.
-    fn may_come(&self, reader: usize, slot: usize, id: Id) -> bool {
+    fn may_be_written(&self, reader: usize, slot: usize, id: Id) -> bool {
         let mut at = self.next[self.ops.len()];
         while at != self.ops.len() && self.ops[at].sent < self.ops[reader].deadline() {
             if at != reader && self.facts[at].may_leave(slot, id) {
@@ -384,14 +384,14 @@ impl<'a> Search<'a> {
     }
 
     fn explore(&mut self, mut state: State) -> bool {
-        let absorbed = self.absorb(&mut state);
+        let absorbed = self.place_forced(&mut state);
         if self.left == 0 {
             return true;
         }
         let mark = self.done_mark ^ fingerprint(&(state.data, state.broken));
-        if self.seen.len() < self.budget && self.hopeful(&state) && self.seen.insert(mark) {
+        if self.seen.len() < self.budget && self.is_feasible(&state) && self.seen.insert(mark) {
             let mut branches = self.branches(&self.candidates(), &state);
-            branches.sort_by_key(|&i| (self.ops[i].optional(), self.turns[i]));
+            branches.sort_by_key(|&i| (self.ops[i].optional(), self.priorities[i]));
             for i in branches {
                 let Some((after_step, _)) = self.step(i, &state) else { continue };
                 self.take(i);

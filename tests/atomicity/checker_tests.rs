@@ -2,7 +2,7 @@
 
 use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::Reply;
-use crate::model::{Cmd, NONE, Out, SLOTS, Values, heard};
+use crate::model::{Cmd, NONE, Out, SLOTS, Values, decode};
 
 const A: u8 = 0;
 const B: u8 = 1;
@@ -24,7 +24,7 @@ impl History {
 
     /// Adds a command that is sent and answered at these times, on its own client.
     fn op(&mut self, times: (u64, u64), cmd: Cmd, reply: Reply) -> usize {
-        let out = heard(&cmd, &reply, &mut self.values);
+        let out = decode(&cmd, &reply, &mut self.values);
         self.push(times.0, Some(times.1), cmd, Some(out))
     }
 
@@ -95,7 +95,7 @@ fn bulk(text: &str) -> Reply {
 const NIL: Reply = Reply::NilBulk;
 
 #[test]
-fn one_after_another() {
+fn a_sequential_history_passes() {
     let mut h = History::new();
     h.set((1, 2), A, "x;");
     h.get((3, 4), A, bulk("x;"));
@@ -188,7 +188,7 @@ fn a_flush_in_halves_is_found() {
 
 /// A flush has the same reply whether or not it removed anything, so it must not be placed greedily on an empty state.
 #[test]
-fn a_flush_may_come_when_there_is_something() {
+fn a_flush_may_be_placed_after_a_write() {
     let mut h = History::new();
     h.op((1, 10), Cmd::FlushAll, ok());
     h.set((2, 3), A, "x;");
@@ -215,7 +215,7 @@ fn a_lost_command_took_effect_or_not() {
 
 /// An MSET without a reply must not be half applied.
 #[test]
-fn a_lost_command_is_whole_all_the_same() {
+fn a_lost_command_is_still_atomic() {
     let mut h = History::new();
     let (x, y) = (h.value("x;"), h.value("y;"));
     h.lost(1, Cmd::MSet(vec![(A, x), (B, y)]));
@@ -224,7 +224,7 @@ fn a_lost_command_is_whole_all_the_same() {
 }
 
 #[test]
-fn what_is_watched_was_not_touched() {
+fn a_successful_transaction_had_no_watched_key_touched() {
     let mut h = History::new();
     h.transaction((1, 2), (7, 8), "t;", true);
     h.set((3, 4), A, "x;");

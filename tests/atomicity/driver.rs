@@ -6,15 +6,15 @@
 
 use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
-use crate::common::{PATIENCE, Rng, Server, wait_until};
-use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, heard, slot};
-use crate::workload::{Script, Slots, Take, Then, args, database_of, script};
+use crate::common::{WAIT_TIMEOUT, Rng, Server, wait_until};
+use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
+use crate::workload::{Script, Slots, Expect, Then, args, database_of, script};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Maximum outstanding replies: enough to make four shards contend, and few enough for the exact search, whose cost
 /// grows with the number of overlapping commands.
-const MOST_UNDER_WAY: usize = 10;
+const MAX_IN_FLIGHT: usize = 10;
 
 struct Client {
     conn: Conn,
@@ -23,7 +23,7 @@ struct Client {
     unit: usize,
     /// The history index of the client's first command.
     first_op: usize,
-    waiting: VecDeque<Take>,
+    waiting: VecDeque<Expect>,
 }
 
 #[derive(Default, Debug)]
@@ -33,7 +33,7 @@ pub struct Tally {
     pub dropped: usize,
     pub aborted: usize,
     /// The largest number of states that checking any window visited.
-    pub most_states: usize,
+    pub max_states: usize,
 }
 
 pub struct Driver<'a> {
@@ -128,7 +128,7 @@ impl<'a> Driver<'a> {
         let waiting: usize = self.clients.iter().map(|client| client.waiting.len()).sum();
         let may_send = |client: &Client| client.waiting.is_empty() && client.unit < client.script.units.len();
         let ready: Vec<usize> = (0..self.clients.len()).filter(|&i| may_send(&self.clients[i])).collect();
-        let room = waiting < MOST_UNDER_WAY;
+        let room = waiting < MAX_IN_FLIGHT;
         if room && !ready.is_empty() {
             let i = ready[self.rng.below(ready.len())];
             self.send(i);
@@ -139,8 +139,8 @@ impl<'a> Driver<'a> {
         if waiting == 0 {
             return false;
         }
-        let any = self.receive_within(PATIENCE, values);
-        assert!(any, "no reply for {PATIENCE:?}; waited for:\n{}", self.waited_for());
+        let any = self.receive_within(WAIT_TIMEOUT, values);
+        assert!(any, "no reply for {WAIT_TIMEOUT:?}; waited for:\n{}", self.waited_for());
         true
     }
 
@@ -161,14 +161,14 @@ impl<'a> Driver<'a> {
         let mut bytes = Vec::new();
         unit.requests.iter().for_each(|args| encode_into(&mut bytes, args));
         self.events += 1;
-        for take in &unit.takes {
-            if let Take::Reply(at) = take {
+        for take in &unit.expects {
+            if let Expect::Reply(at) = take {
                 self.history[client.first_op + at].sent = self.events;
             }
         }
         client.conn.send_raw(&bytes).unwrap_or_else(|e| panic!("sending for client {i}: {e}"));
         if unit.then == Then::Read {
-            client.waiting.extend(&unit.takes);
+            client.waiting.extend(&unit.expects);
             return;
         }
         let then = unit.then;
@@ -185,18 +185,18 @@ impl<'a> Driver<'a> {
     fn receive(&mut self, i: usize, values: &mut Values) {
         let client = &mut self.clients[i];
         while let Some(&take) = client.waiting.front() {
-            let reply = client.conn.read_if_there().unwrap_or_else(|e| panic!("reading for client {i}: {e}"));
+            let reply = client.conn.try_read().unwrap_or_else(|e| panic!("reading for client {i}: {e}"));
             let Some(reply) = reply else { break };
             client.waiting.pop_front();
             self.events += 1;
             match take {
-                Take::Agreed => {
+                Expect::Ack => {
                     let agreed = matches!(&reply, Reply::Simple(text) if text == b"OK" || text == b"QUEUED");
                     assert!(agreed, "client {i} got {reply:?} instead of OK or QUEUED");
                 }
-                Take::Reply(at) => {
+                Expect::Reply(at) => {
                     let op = &mut self.history[client.first_op + at];
-                    let out = heard(&op.cmd, &reply, values);
+                    let out = decode(&op.cmd, &reply, values);
                     self.tally.aborted += usize::from(out == Out::Aborted);
                     op.answered = Some(self.events);
                     op.out = Some(out);
@@ -210,7 +210,7 @@ impl<'a> Driver<'a> {
         let lines = waiting.map(|(i, client)| {
             let unit = &client.script.units[client.unit - 1];
             let sent: Vec<String> = unit.requests.iter().map(|args| escape(&args.join(&b' '))).collect();
-            format!("  client {i}: {} of {} replies to {sent:?}", client.waiting.len(), unit.takes.len())
+            format!("  client {i}: {} of {} replies to {sent:?}", client.waiting.len(), unit.expects.len())
         });
         lines.collect::<Vec<_>>().join("\n")
     }
@@ -251,7 +251,7 @@ impl<'a> Driver<'a> {
     fn judge(&mut self, start: &Data, values: &mut Values) {
         let what = match check(&self.history, start, values, BUDGET) {
             Verdict::Serialisable(states) => {
-                self.tally.most_states = self.tally.most_states.max(states);
+                self.tally.max_states = self.tally.max_states.max(states);
                 return;
             }
             Verdict::Violation(longest) => ("no order explains the replies", longest),

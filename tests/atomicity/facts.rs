@@ -5,7 +5,7 @@ use crate::model::{Cmd, Id, KEYS, NONE, Out, SLOTS, Slots, Values, bit, is_sink,
 
 pub struct Facts {
     /// The slots that its reply or effect depends on. For an EXEC, this includes the watched slots.
-    pub looks_at: Slots,
+    pub depends_on: Slots,
     /// The slots that it may change, or touch in the sense of WATCH.
     pub may_touch: Slots,
     /// The slot contents that its reply proves: a value that only one command can have written, or no value.
@@ -22,7 +22,7 @@ impl Facts {
     pub fn of(op: &Op, watch: Option<&Op>, values: &Values) -> Facts {
         let idle = op.out.as_ref().is_some_and(|out| op.cmd.changed_nothing(out));
         let mut facts = Facts {
-            looks_at: op.cmd.looks_at(op.database) | watch.map_or(0, |watch| watch.cmd.slots(watch.database)),
+            depends_on: op.cmd.depends_on(op.database) | watch.map_or(0, |watch| watch.cmd.slots(watch.database)),
             may_touch: if idle { 0 } else { op.cmd.may_touch(op.database) },
             needs: Vec::new(),
             puts: Vec::new(),
@@ -95,7 +95,7 @@ impl Facts {
             }
             // After its first write, a block may be reading its own writes.
             (Cmd::Exec(cmds), Out::List(items)) => {
-                let first_write = cmds.iter().position(|cmd| !cmd.only_looks()).unwrap_or(cmds.len());
+                let first_write = cmds.iter().position(|cmd| !cmd.is_read_only()).unwrap_or(cmds.len());
                 for (cmd, item) in cmds.iter().zip(items).take(first_write + 1) {
                     self.note_needs(cmd, item, database, values);
                 }

@@ -42,9 +42,9 @@ fn move_slots(server: &Server, seed: u64, over: &AtomicBool) -> usize {
 }
 
 /// Sets a flag on drop, even if the test fails.
-struct Over<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -52,15 +52,15 @@ impl Drop for Over<'_> {
 
 #[test]
 fn histories_are_strictly_serialisable() {
-    judge_histories(Slots::Stay);
+    check_histories(Slots::Stay);
 }
 
 #[test]
 fn histories_are_strictly_serialisable_while_slots_move() {
-    judge_histories(Slots::Move);
+    check_histories(Slots::Move);
 }
 
-fn judge_histories(slots: Slots) {
+fn check_histories(slots: Slots) {
     for shard in 0..workload::SHARDS {
         let keys = model::KEYS.iter().filter(|key| shard_of(key.as_bytes(), workload::SHARDS) == shard);
         assert!(keys.count() >= 2, "shard {shard} has keys of the workload");
@@ -68,7 +68,7 @@ fn judge_histories(slots: Slots) {
     let mut server = Server::basalt(&["--shards", &workload::SHARDS.to_string(), "--enable-debug-command", "yes"]);
     let (seed, over) = (seed(), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        let ends = Over(&over);
+        let ends = SetOnDrop(&over);
         let mover = (slots == Slots::Move).then(|| scope.spawn(|| move_slots(&server, seed, &over)));
         // Ordering within a pipeline depends on the shards of the keys, which are known only if automatic balancing is
         // off.

@@ -182,7 +182,7 @@ pub enum Out {
 }
 
 /// Decodes the reply to `cmd`.
-pub fn heard(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
+pub fn decode(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
     match (cmd, reply) {
         (_, Reply::Simple(text)) if text == b"OK" => Out::Ok,
         (Cmd::Exec(_), Reply::NilArray) => Out::Aborted,
@@ -191,7 +191,7 @@ pub fn heard(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
         (_, Reply::Bulk(bytes)) => Out::Value(values.id(bytes)),
         (_, Reply::Error(text)) if text == b"ERR value is not an integer or out of range" => Out::NotAnInteger,
         (_, Reply::Error(text)) if text == b"ERR no such key" => Out::NoSuchKey,
-        (Cmd::Keys, Reply::Array(items)) => heard_keys(items).unwrap_or_else(|| Out::Other(format!("{reply:?}"))),
+        (Cmd::Keys, Reply::Array(items)) => decode_keys(items).unwrap_or_else(|| Out::Other(format!("{reply:?}"))),
         (Cmd::Exec(cmds), Reply::Array(items)) if cmds.len() == items.len() => {
             Out::List(cmds.iter().zip(items).map(|(cmd, item)| heard(cmd, item, values)).collect())
         }
@@ -200,7 +200,7 @@ pub fn heard(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
     }
 }
 
-fn heard_keys(items: &[Reply]) -> Option<Out> {
+fn decode_keys(items: &[Reply]) -> Option<Out> {
     let mut found: Slots = 0;
     for item in items {
         let at = KEYS.iter().position(|key| matches!(item, Reply::Bulk(name) if name == key.as_bytes()))?;
@@ -231,7 +231,7 @@ impl Cmd {
     }
 
     /// The slots that its reply or its effect depends on.
-    pub fn looks_at(&self, database: u8) -> Slots {
+    pub fn depends_on(&self, database: u8) -> Slots {
         match self {
             Cmd::SwapDb | Cmd::FlushAll | Cmd::Snapshot => ALL,
             Cmd::FlushDb | Cmd::DbSize | Cmd::Keys => whole(database),
@@ -246,12 +246,12 @@ impl Cmd {
             Cmd::Exec(cmds) => cmds.iter().fold(0, |a, cmd| a | cmd.may_touch(database)),
             Cmd::BitOp(_, to, _) => bit(database, *to),
             Cmd::Copy { to, database, .. } => bit(*database, *to),
-            cmd if cmd.only_looks() => 0,
-            cmd => cmd.looks_at(database),
+            cmd if cmd.is_read_only() => 0,
+            cmd => cmd.depends_on(database),
         }
     }
 
-    pub fn only_looks(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         match self {
             Cmd::Get(_) | Cmd::MGet(_) | Cmd::Exists(_) | Cmd::DbSize | Cmd::Keys | Cmd::Watch(_) | Cmd::Snapshot => {
                 true

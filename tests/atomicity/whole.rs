@@ -23,9 +23,9 @@ fn pipeline(requests: &[Vec<String>]) -> Vec<u8> {
 }
 
 /// Decrements the thread count on drop, so that other threads do not wait for one that has panicked.
-struct Ends<'a>(&'a AtomicUsize);
+struct CountDownOnDrop<'a>(&'a AtomicUsize);
 
-impl Drop for Ends<'_> {
+impl Drop for CountDownOnDrop<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -59,7 +59,7 @@ fn mget_never_sees_half_an_mset() {
         for _ in 0..READERS {
             let (mget, reading) = (&mget, &reading);
             scope.spawn(move || {
-                let _ends = Ends(reading);
+                let _ends = CountDownOnDrop(reading);
                 let mut conn = Conn::open(port);
                 let mut seen = 0;
                 let mut last = Reply::NilBulk;
@@ -77,7 +77,7 @@ fn mget_never_sees_half_an_mset() {
 
 /// A client sends a block and disconnects without waiting. DBSIZE makes the block visit every shard midway.
 #[test]
-fn a_block_is_whole_when_its_client_goes() {
+fn a_block_is_atomic_when_its_client_disconnects() {
     const ROUNDS: usize = 300;
     const KEYS: usize = 8;
     let server = server();
@@ -169,7 +169,7 @@ fn a_bank_keeps_its_money() {
         for clerk in 0..CLERKS {
             let (at_work, through) = (&at_work, &through);
             scope.spawn(move || {
-                let _ends = Ends(at_work);
+                let _ends = CountDownOnDrop(at_work);
                 let mut rng = Rng::new(seed ^ clerk as u64);
                 let mut conn = Conn::open(port);
                 for _ in 0..TRANSFERS {

@@ -33,9 +33,9 @@ pub struct Planned {
 
 /// How a reply is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Take {
+pub enum Expect {
     /// A plain acknowledgement: OK or QUEUED.
-    Agreed,
+    Ack,
     /// The reply to the script's command with this index.
     Reply(usize),
 }
@@ -52,7 +52,7 @@ pub enum Then {
 /// Requests that are sent together. The next unit is sent when all their replies have arrived.
 pub struct Unit {
     pub requests: Vec<Args>,
-    pub takes: Vec<Take>,
+    pub expects: Vec<Expect>,
     pub then: Then,
 }
 
@@ -74,7 +74,7 @@ pub fn database_of(client: usize) -> u8 {
     u8::from(client % 6 == 5)
 }
 
-pub struct Maker<'a> {
+pub struct ScriptBuilder<'a> {
     rng: Rng,
     slots: Slots,
     database: u8,
@@ -91,14 +91,14 @@ pub fn script(seed: u64, window: usize, client: usize, slots: Slots, values: &mu
     rng.next();
     let script = Script { planned: Vec::new(), units: Vec::new() };
     let prefix = format!("{window}.{client}.");
-    let mut maker = Maker { rng, slots, database: database_of(client), values, prefix, written: 0, script };
+    let mut maker = ScriptBuilder { rng, slots, database: database_of(client), values, prefix, written: 0, script };
     for _ in 0..UNITS {
         maker.unit();
     }
     maker.script
 }
 
-impl Maker<'_> {
+impl ScriptBuilder<'_> {
     fn key(&mut self) -> Key {
         self.rng.below(FIRST_SINK) as Key
     }
@@ -253,7 +253,7 @@ impl Maker<'_> {
             request.extend(words);
         }
         let eval = self.plan(Cmd::Exec(cmds), Vec::new(), None);
-        self.push(vec![request], vec![Take::Reply(eval)], then);
+        self.push(vec![request], vec![Expect::Reply(eval)], then);
     }
 
     fn plan(&mut self, cmd: Cmd, after: Vec<usize>, watch: Option<usize>) -> usize {
@@ -261,14 +261,14 @@ impl Maker<'_> {
         self.script.planned.len() - 1
     }
 
-    fn push(&mut self, requests: Vec<Args>, takes: Vec<Take>, then: Then) {
-        self.script.units.push(Unit { requests, takes, then });
+    fn push(&mut self, requests: Vec<Args>, takes: Vec<Expect>, then: Then) {
+        self.script.units.push(Unit { requests, expects: takes, then });
     }
 
     fn pipeline(&mut self, cmds: Vec<Cmd>, then: Then) {
         let first = self.script.planned.len();
         let requests = cmds.iter().map(|cmd| args(cmd, self.values)).collect();
-        let takes = (0..cmds.len()).map(|i| Take::Reply(first + i)).collect();
+        let takes = (0..cmds.len()).map(|i| Expect::Reply(first + i)).collect();
         for cmd in cmds {
             let before = first..self.script.planned.len();
             let after =
@@ -300,14 +300,14 @@ impl Maker<'_> {
     fn transaction(&mut self, cmds: Vec<Cmd>, watch: Option<usize>, then: Then) {
         let mut requests = vec![vec![b"MULTI".to_vec()]];
         requests.extend(cmds.iter().map(|cmd| args(cmd, self.values)));
-        let mut takes = vec![Take::Agreed; requests.len()];
+        let mut takes = vec![Expect::Ack; requests.len()];
         if self.rng.chance(3) {
             // Send one request at a time. A dropped client disconnects either before or after its EXEC.
             let dropped_early = then != Then::Read && self.rng.chance(2);
             let last = requests.len() - 1;
             for (i, request) in requests.drain(..).enumerate() {
                 let then = if dropped_early && i == last { then } else { Then::Read };
-                self.push(vec![request], vec![Take::Agreed], then);
+                self.push(vec![request], vec![Expect::Ack], then);
             }
             takes.clear();
             if dropped_early {
@@ -316,7 +316,7 @@ impl Maker<'_> {
         }
         let exec = self.plan(Cmd::Exec(cmds), Vec::new(), watch);
         requests.push(vec![b"EXEC".to_vec()]);
-        takes.push(Take::Reply(exec));
+        takes.push(Expect::Reply(exec));
         self.push(requests, takes, then);
     }
 }

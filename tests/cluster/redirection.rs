@@ -194,7 +194,7 @@ fn a_running_script_and_a_write_that_waits_for_it_are_checked_again() {
     let mut writer = node.conn();
     writer.send(&["SET", "b", "1"]).unwrap();
     wait_until("a write waits for the script", || {
-        if writer.read_if_there().unwrap().is_some() {
+        if writer.try_read().unwrap().is_some() {
             writer.send(&["SET", "b", "1"]).unwrap();
         }
         let shards = admin.ok("INFO shards").text();

@@ -39,7 +39,7 @@ fn block(conn: &mut Conn, admin: &mut Conn, line: &str) {
 }
 
 /// Waits until no shard has any blocked-client state left.
-fn nobody_waits(admin: &mut Conn) {
+fn wait_until_none_blocked(admin: &mut Conn) {
     for field in ["blocked_clients", "total_blocking_keys", "clients_in_timeout_table"] {
         wait_until(field, || info_number(admin, field) == 0);
     }
@@ -65,7 +65,7 @@ fn very_many_keys() {
     assert_eq!(conn.cmd("EXEC").items().len(), COUNT + 1);
     assert_eq!(waiting.read().unwrap(), popped(&names[0], "v"));
     assert_eq!(admin.cmd(&format!("LLEN {}", names[COUNT - 1])), Reply::Int(1));
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn takes_at_once_or_waits() {
                 assert_eq!(conn.cmd("PING"), Reply::Simple(b"PONG".to_vec()), "the client is still served");
             }
         }
-        nobody_waits(&mut admin);
+        wait_until_none_blocked(&mut admin);
     }
 }
 
@@ -116,7 +116,7 @@ fn first_come_first_served() {
             assert_eq!(conn.read().unwrap(), popped(&key, &value));
         }
     }
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 /// If a block fills several keys, a client that waits on more than one gets the first that is still non-empty.
@@ -137,11 +137,11 @@ fn keys_filled_together_are_taken_one_after_the_other() {
         let taken = taken.iter().map(|value| bulk(value)).collect();
         assert_eq!(conn.read().unwrap(), Reply::Array(vec![bulk(key), Reply::Array(taken)]));
     }
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 #[test]
-fn nobody_sees_the_value_on_its_way() {
+fn a_value_handed_to_a_waiter_is_never_visible() {
     let server = server(SHARDS);
     let mut admin = server.conn();
     for key in keys() {
@@ -177,7 +177,7 @@ fn one_key_is_enough() {
         let taken = conn.read().unwrap().items();
         let (key, value) = (taken[0].text(), taken[1].text());
         assert_eq!(value, format!("of-{key}"));
-        nobody_waits(&mut admin);
+        wait_until_none_blocked(&mut admin);
         assert_eq!(admin.cmd(&format!("DEL {}", keys.join(" "))), Reply::Int(SHARDS as i64 - 1), "the others are left");
     }
 }
@@ -203,11 +203,11 @@ fn ways_to_become_ready() {
         wake(&block, "y");
         admin.ok("FLUSHALL");
     }
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 #[test]
-fn what_does_not_end_the_wait() {
+fn unrelated_changes_do_not_unblock() {
     let server = server(SHARDS);
     let (mut admin, mut conn) = (server.conn(), server.conn());
     for key in keys() {
@@ -250,18 +250,18 @@ fn giving_up() {
         block(&mut conn, &mut admin, &format!("BLPOP {all} 0"));
         assert_eq!(admin.cmd(&format!("CLIENT KILL ID {id}")), Reply::Int(1));
         assert!(conn.closed());
-        nobody_waits(&mut admin);
+        wait_until_none_blocked(&mut admin);
         let mut conn = server.conn();
         block(&mut conn, &mut admin, &format!("BLPOP {all} 0"));
         conn.finish_writing();
-        nobody_waits(&mut admin);
+        wait_until_none_blocked(&mut admin);
     }
     assert_eq!(admin.cmd("CLIENT UNBLOCK 99999"), Reply::Int(0));
     assert_eq!(admin.cmd("CLIENT UNBLOCK x"), error("ERR value is not an integer or out of range"));
 }
 
 #[test]
-fn commands_behind_it_wait_with_it() {
+fn pipelined_commands_wait_for_a_blocked_command() {
     let server = server(SHARDS);
     let (mut admin, mut conn) = (server.conn(), server.conn());
     for key in keys() {
@@ -293,7 +293,7 @@ fn no_reply_is_wanted() {
 }
 
 #[test]
-fn in_a_block_nothing_waits() {
+fn commands_do_not_block_inside_multi() {
     let server = server(SHARDS);
     let mut conn = server.conn();
     for key in keys() {
@@ -308,7 +308,7 @@ fn in_a_block_nothing_waits() {
 }
 
 #[test]
-fn while_clients_are_paused_nobody_is_served() {
+fn no_waiter_is_served_while_clients_are_paused() {
     let server = server(SHARDS);
     let (mut admin, mut conn) = (server.conn(), server.conn());
     for key in keys() {
@@ -357,7 +357,7 @@ fn wait_for_replicas_that_are_not_there() {
     block(&mut conn, &mut admin, "WAIT 1 0");
     assert_eq!(admin.cmd(&format!("CLIENT UNBLOCK {id} TIMEOUT")), Reply::Int(1));
     assert_eq!(conn.read().unwrap(), Reply::Int(0));
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 /// How many times each value was delivered to the consumers.
@@ -391,7 +391,7 @@ fn list_of(admin: &mut Conn, key: &str) -> Vec<String> {
 }
 
 #[test]
-fn an_element_goes_on_over_all_cores() {
+fn a_chain_of_moves_crosses_all_shards() {
     for shards in [1, SHARDS] {
         let server = server(shards);
         let (mut admin, keys) = (server.conn(), keys());
@@ -416,7 +416,7 @@ fn an_element_goes_on_over_all_cores() {
             }
             assert_eq!(admin.cmd("DBSIZE"), Reply::Int(0));
         }
-        nobody_waits(&mut admin);
+        wait_until_none_blocked(&mut admin);
     }
 }
 
@@ -439,7 +439,7 @@ fn moves_in_a_circle_end() {
         assert_eq!(conns[0].read().unwrap(), bulk("1"));
         assert_eq!(list_of(&mut admin, key), ["2", "1"]);
     }
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 #[test]
@@ -460,11 +460,11 @@ fn a_destination_of_another_type_ends_the_wait_and_the_next_is_served() {
             admin.cmd(&format!("DEL {destination}"));
         }
     }
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 #[test]
-fn nobody_sees_the_element_on_its_way() {
+fn a_moved_element_is_never_seen_in_transit() {
     let server = server(SHARDS);
     let (mut admin, keys) = (server.conn(), keys());
     let mut waiter = server.conn();
@@ -483,7 +483,7 @@ fn nobody_sees_the_element_on_its_way() {
 }
 
 #[test]
-fn several_elements_serve_several() {
+fn several_elements_serve_several_waiters() {
     let server = server(SHARDS);
     let (mut admin, keys) = (server.conn(), keys());
     for (n, key) in keys.iter().enumerate() {
@@ -504,7 +504,7 @@ fn several_elements_serve_several() {
         assert_eq!(list_of(&mut admin, key), ["5"]);
         assert_eq!(admin.cmd(&format!("DEL {key} {other}")), Reply::Int(2));
     }
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 /// While another command has the destination locked, the element stays in the source. A non-blocking client may take
@@ -549,7 +549,7 @@ fn a_destination_that_is_locked_is_waited_for() {
         admin.cmd(&format!("DEL {destination}"));
     }
     println!("{taken} of 24 elements were taken while their destination was locked");
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 /// A blocked client.
@@ -621,7 +621,7 @@ fn a_thousand_are_served_in_their_order() {
         }
     }
     assert_eq!(admin.cmd(&format!("EXISTS {}", keys.join(" "))), Reply::Int(0));
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }
 
 /// Consumes elements with a mix of commands, and occasionally resets its connection.
@@ -693,7 +693,7 @@ fn produce_lists(server: u16, seed: u64, keys: &[String], sinks: &[String], valu
 }
 
 #[test]
-fn every_element_is_given_to_one() {
+fn every_element_is_delivered_once() {
     let server = server(SHARDS);
     let (port, seed) = (server.port, seed());
     let keys: Vec<String> = keys().into_iter().flat_map(|key| [key.clone(), format!("{{{key}}}b")]).collect();
@@ -726,5 +726,5 @@ fn every_element_is_given_to_one() {
     let lost = PRODUCERS * VALUES - given.len();
     let deaths = deaths.load(Ordering::Relaxed);
     assert!(lost <= deaths, "{lost} elements are lost, and only {deaths} could be");
-    nobody_waits(&mut admin);
+    wait_until_none_blocked(&mut admin);
 }

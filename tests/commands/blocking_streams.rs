@@ -34,7 +34,7 @@ fn block(conn: &mut Conn, admin: &mut Conn, line: &str) {
 }
 
 #[test]
-fn a_reader_gets_what_comes_after_it_asked() {
+fn a_reader_gets_entries_added_after_it_blocked() {
     for shards in [1, SHARDS] {
         let server = server(shards);
         let (mut admin, keys) = (server.conn(), keys());
@@ -78,7 +78,7 @@ fn the_last_entry_or_the_first_to_come() {
 }
 
 #[test]
-fn nothing_comes() {
+fn a_read_times_out_without_entries() {
     let server = server(SHARDS);
     let (mut admin, mut conn) = (server.conn(), server.conn());
     let keys = keys().join(" ");
@@ -93,7 +93,7 @@ fn nothing_comes() {
 }
 
 #[test]
-fn consumers_share_what_comes() {
+fn consumers_share_new_entries() {
     for shards in [1, SHARDS] {
         let server = server(shards);
         let (mut admin, keys) = (server.conn(), keys());

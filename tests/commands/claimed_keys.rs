@@ -40,7 +40,7 @@ fn results_are_stored_where_they_are_looked_for() {
 }
 
 #[test]
-fn lengths_beyond_what_a_node_can_hold() {
+fn lengths_beyond_the_hard_limits_are_refused() {
     let mut server = Server::basalt(&["--proto-max-bulk-len", "16gb", "--client-query-buffer-limit", "16gb"]);
     let mut conn = server.conn();
     conn.ok("SET k value");

@@ -65,7 +65,7 @@ fn a_key_is_gone_at_its_time_even_if_nothing_collects_it() {
 }
 
 #[test]
-fn the_active_cycle_collects_what_nobody_asks_for() {
+fn active_expiry_removes_keys_that_are_never_accessed() {
     const KEYS: usize = 20_000;
     for shards in ["1", "2"] {
         let server = Server::basalt(&["--shards", shards]);
@@ -146,7 +146,7 @@ fn survivors(conn: &mut Conn, prefix: &str, keys: std::ops::Range<usize>) -> usi
 }
 
 #[test]
-fn noeviction_refuses_what_would_grow() {
+fn noeviction_refuses_commands_that_use_more_memory() {
     let (mut server, mut conn) = limited("noeviction");
     let refused = fill(&mut conn, "fill", FILL_KEYS);
     assert!(refused > FILL_KEYS / 4, "only {refused} refused");
@@ -256,7 +256,7 @@ fn allkeys_random_evicts_across_the_board() {
 
 /// Checks that a volatile policy evicts only keys with an expiry, and returns the OOM error once none is left.
 #[track_caller]
-fn only_volatile_keys_go(policy: &str) {
+fn assert_only_volatile_keys_are_evicted(policy: &str) {
     let (_server, mut conn) = limited(policy);
     const PLAIN: usize = 5000;
     assert_eq!(fill(&mut conn, "plain", PLAIN), 0);
@@ -273,26 +273,26 @@ fn only_volatile_keys_go(policy: &str) {
 
 #[test]
 fn volatile_lru_spares_keys_without_expiry() {
-    only_volatile_keys_go("volatile-lru");
+    assert_only_volatile_keys_are_evicted("volatile-lru");
 }
 
 #[test]
 fn volatile_lfu_spares_keys_without_expiry() {
-    only_volatile_keys_go("volatile-lfu");
+    assert_only_volatile_keys_are_evicted("volatile-lfu");
 }
 
 #[test]
 fn volatile_random_spares_keys_without_expiry() {
-    only_volatile_keys_go("volatile-random");
+    assert_only_volatile_keys_are_evicted("volatile-random");
 }
 
 #[test]
 fn volatile_ttl_spares_keys_without_expiry() {
-    only_volatile_keys_go("volatile-ttl");
+    assert_only_volatile_keys_are_evicted("volatile-ttl");
 }
 
 #[test]
-fn volatile_ttl_evicts_what_ends_soonest() {
+fn volatile_ttl_evicts_the_shortest_ttls() {
     let (_server, mut conn) = limited("volatile-ttl");
     const KEYS: usize = 12_000;
     // TTLs alternate, so that a key's age does not predict its TTL.
@@ -458,7 +458,7 @@ fn deleting_everything_gives_the_memory_back() {
 
 /// Every tenth key survives, with mixed sizes, so deletion alone frees almost no pages.
 #[test]
-fn the_few_keys_that_are_left_hold_on_to_little() {
+fn a_few_surviving_keys_pin_little_memory() {
     const KEYS: usize = 30_000;
     const SIZES: [usize; 5] = [100, 700, 3000, 9000, 17_000];
     for shards in ["1", "3"] {
@@ -526,7 +526,7 @@ fn scan_shows_a_small_data_set_in_one_page() {
 /// A key that exists for a whole iteration is returned at least once, while another client makes the tables grow and
 /// shrink.
 #[test]
-fn scan_returns_what_stays_while_other_keys_come_and_go() {
+fn scan_returns_all_stable_keys_under_churn() {
     const STABLE: usize = 5000;
     const CHURN: usize = 30_000;
     for shards in ["1", "2"] {

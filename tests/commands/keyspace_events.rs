@@ -263,17 +263,17 @@ fn compare(shards: &str, tags: &'static [&'static str], steps: usize) {
 }
 
 #[test]
-fn one_core() {
+fn events_match_on_one_shard() {
     compare("1", &["a"], 3000);
 }
 
 #[test]
-fn keys_of_one_core_of_two() {
+fn events_match_with_keys_on_one_of_two_shards() {
     compare("2", &["a"], 1500);
 }
 
 #[test]
-fn keys_of_both_cores() {
+fn events_match_with_keys_on_both_shards() {
     let tags = &["a", "b", "c", "d"];
     let upper = tags.iter().filter(|tag| slot_of(tag.as_bytes()) >= 8192).count();
     assert!(upper > 0 && upper < tags.len());
@@ -281,7 +281,7 @@ fn keys_of_both_cores() {
 }
 
 /// Publishes an end marker and returns the messages received before it.
-fn heard(conn: &mut Conn, subscriber: &mut Conn) -> Vec<(String, String)> {
+fn received_messages(conn: &mut Conn, subscriber: &mut Conn) -> Vec<(String, String)> {
     assert_eq!(conn.cmd("PUBLISH __key__:end x"), Reply::Int(1));
     let messages = std::iter::from_fn(|| {
         let items = subscriber.read().unwrap().items();
@@ -292,7 +292,7 @@ fn heard(conn: &mut Conn, subscriber: &mut Conn) -> Vec<(String, String)> {
 }
 
 #[test]
-fn only_what_is_asked_for_is_published() {
+fn only_enabled_event_classes_are_published() {
     let server = Server::basalt(&["--shards", "1", "--notify-keyspace-events", "Kg"]);
     let (mut conn, mut subscriber) = (server.conn(), server.conn());
     subscriber.ok("PSUBSCRIBE __key*__:*");
@@ -301,7 +301,7 @@ fn only_what_is_asked_for_is_published() {
             conn.argv(&["CONFIG", "SET", "notify-keyspace-events", if letters == "none" { "" } else { letters }]);
         }
         lines.iter().for_each(|line| drop(conn.cmd(line)));
-        heard(&mut conn, &mut subscriber)
+        received_messages(&mut conn, &mut subscriber)
             .into_iter()
             .map(|(channel, text)| format!("{channel} {text}"))
             .collect::<Vec<_>>()
@@ -366,7 +366,7 @@ fn nothing_is_lost_under_load() {
 
 /// Expiry and eviction produce events for keys that no command has named.
 #[test]
-fn keys_that_go_by_themselves() {
+fn expired_and_evicted_keys_produce_events() {
     let server = Server::basalt(&["--shards", "2", "--notify-keyspace-events", "Exe"]);
     let (mut conn, mut subscriber) = (server.conn(), server.conn());
     subscriber.ok("SUBSCRIBE __keyevent@0__:expired __keyevent@0__:evicted");
@@ -397,7 +397,7 @@ fn keys_that_go_by_themselves() {
 fn events_of_ones_own_commands() {
     for shards in ["1", "2"] {
         let server = Server::basalt(&["--shards", shards, "--notify-keyspace-events", "E$"]);
-        if !server.is_basalt_or_say("a message to oneself after the reply") {
+        if !server.is_basalt_or_skip("a message to oneself after the reply") {
             return;
         }
         let mut conn = server.conn();

@@ -57,7 +57,7 @@ fn requests_for_all_keys_wait_without_stalling_other_clients() {
     for round in 0..100 {
         conn.ok(&format!("SET key{round} 1"));
     }
-    assert!(waiting.iter_mut().all(|waiter| waiter.read_if_there().expect("open").is_none()));
+    assert!(waiting.iter_mut().all(|waiter| waiter.try_read().expect("open").is_none()));
     conn.ok("FUNCTION KILL");
     assert!(runner.read().expect("a reply").is_error());
     let replies = waiting.map(|mut waiter| waiter.read().expect("a reply"));

@@ -50,7 +50,7 @@ fn every_type_goes_to_redis_and_back_and_replicas_follow() {
 }
 
 #[test]
-fn what_the_target_refuses_stays() {
+fn keys_that_the_target_refuses_are_kept() {
     let [source, target] = [(); 2].map(|()| Node::start(Kind::Basalt(2), &[("slowlog-log-slower-than", "0")]));
     let (mut conn, mut other) = (source.conn(), target.conn());
     conn.ok("MSET a 1 b 2 c 3");
@@ -101,7 +101,7 @@ fn keys_in_flight_are_locked_and_survive_a_failing_target() {
     assert_eq!(watcher.ok("INCR {a}2").int(), 21);
     watcher.send_raw(b"CLIENT PAUSE 60000 WRITE\r\nCLIENT UNPAUSE\r\n").unwrap();
     source.info();
-    assert!(watcher.read_if_there().unwrap().is_none(), "the key would be deleted in the pause");
+    assert!(watcher.try_read().unwrap().is_none(), "the key would be deleted in the pause");
     link.send_raw(b"K\r\n").unwrap();
     assert_eq!([watcher.read().unwrap().text(), watcher.read().unwrap().text()], ["OK", "OK"]);
     assert_eq!((conn.read().unwrap().text(), writer.read().unwrap().int()), ("OK".into(), 1));

@@ -1,7 +1,7 @@
 //! Pub/Sub with subscribers and publishers on every shard, compared with redis-server where the bytes should match.
 
 use crate::common::conn::{Conn, Reply, encode, encode_into, escape};
-use crate::common::{Flavour, PATIENCE, Rng, Server, info_number, line_field, on_path, seed, wait_until};
+use crate::common::{Flavour, WAIT_TIMEOUT, Rng, Server, info_number, line_field, on_path, seed, wait_until};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ fn serve(shards: usize, args: &[&str]) -> Server {
 }
 
 /// Returns the shard that serves a connection, or 0 if the server has only one.
-fn core_of(conn: &mut Conn) -> usize {
+fn serving_shard(conn: &mut Conn) -> usize {
     let info = conn.cmd("CLIENT INFO").text();
     line_field(&info, "shard").map_or(0, |shard| shard.parse().expect("a number"))
 }
@@ -27,9 +27,9 @@ fn spread(server: &Server, shards: usize, each: usize) -> Vec<Conn> {
     let start = Instant::now();
     let mut others = Vec::new();
     while by_shard.iter().any(|of| of.len() < each) {
-        assert!(start.elapsed() < PATIENCE, "the connections are not spread over the shards");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "the connections are not spread over the shards");
         let mut conn = server.conn();
-        let shard = core_of(&mut conn);
+        let shard = serving_shard(&mut conn);
         // Keep a surplus connection open, or its shard would be the least loaded again.
         if by_shard[shard].len() < each { by_shard[shard].push(conn) } else { others.push(conn) }
     }
@@ -116,7 +116,7 @@ fn a_later_message_never_overtakes_an_earlier_one() {
 
 /// Every shard reaches a subscriber once SUBSCRIBE is confirmed, and none does once UNSUBSCRIBE is confirmed.
 #[test]
-fn confirmations_hold_on_every_core() {
+fn confirmations_hold_on_every_shard() {
     for shards in SHARDS {
         let server = serve(shards, &[]);
         let mut subscriber = server.conn();
@@ -209,7 +209,7 @@ fn replies_of_a_mixed_pipeline_are_in_order() {
 }
 
 #[test]
-fn who_leaves_is_forgotten_everywhere() {
+fn a_disconnected_subscriber_is_removed_from_every_shard() {
     for shards in SHARDS {
         let server = serve(shards, &[]);
         let mut watchers = spread(&server, shards, 1);
@@ -255,7 +255,7 @@ fn who_leaves_is_forgotten_everywhere() {
 
 /// Clients subscribe, unsubscribe, publish and disconnect at random. Afterwards no shard has a subscriber left.
 #[test]
-fn random_comings_and_goings() {
+fn random_subscription_churn_leaves_no_state() {
     let mut rng = Rng::new(seed());
     let server = serve(4, &[]);
     let mut watchers = spread(&server, 4, 1);
@@ -448,10 +448,10 @@ fn messages_look_as_redis_sends_them() {
 
 /// As in Redis 7.2, a client's message to itself arrives after the PUBLISH reply. Redis 7.0 sends it before.
 #[test]
-fn a_message_to_oneself_comes_behind_the_reply() {
+fn a_message_to_oneself_comes_after_the_reply() {
     for shards in SHARDS {
         let server = serve(shards, &[]);
-        if !server.is_basalt_or_say("a message to oneself after the reply") {
+        if !server.is_basalt_or_skip("a message to oneself after the reply") {
             return;
         }
         for mut conn in spread(&server, shards, 1) {
@@ -563,7 +563,7 @@ fn messages_do_not_break_into_the_reply_of_a_block() {
 }
 
 #[test]
-fn large_messages_reach_all_cores() {
+fn large_messages_reach_all_shards() {
     for shards in SHARDS {
         let server = serve(shards, &[]);
         let mut subscribers = spread(&server, shards, 2);
@@ -607,7 +607,7 @@ fn a_slow_subscriber_is_closed() {
                 sent += 1;
                 let items = reader.read().unwrap().items();
                 assert_eq!(items[2].bytes().len(), payload.len());
-                assert!(start.elapsed() < PATIENCE, "slow subscribers are still there after {sent} messages");
+                assert!(start.elapsed() < WAIT_TIMEOUT, "slow subscribers are still there after {sent} messages");
             }
             assert_eq!(reader.read().unwrap().items()[2].bytes().len(), payload.len());
             assert!(sent * payload.len() > 4_000_000, "closed after {sent} messages, large: {large}");

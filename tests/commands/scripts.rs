@@ -28,7 +28,7 @@ fn start_endless(server: &Server, command: &str, script: &str) -> Conn {
 }
 
 #[test]
-fn a_script_over_one_core_takes_no_lock() {
+fn a_single_shard_script_takes_no_lock() {
     let server = node(4);
     let mut conn = server.conn();
     for shard in 0..4 {
@@ -108,7 +108,7 @@ fn a_pause_that_is_refused_is_not_in_force() {
 }
 
 #[test]
-fn an_endless_script_holds_up_only_who_needs_its_keys() {
+fn an_endless_script_blocks_only_clients_that_need_its_keys() {
     for shards in [1, 2, 4] {
         let server = node(shards);
         let mut runner = start_endless(&server, "EVAL", "while true do pcall(function() while true do end end) end");
@@ -229,7 +229,7 @@ fn a_script_too_large_to_be_undone_takes_the_whole_node() {
 }
 
 #[test]
-fn messages_of_one_client_keep_their_order_over_cores() {
+fn messages_of_one_client_keep_their_order_across_shards() {
     let server = node(4);
     let mut conn = server.conn();
     let mut subscribers: Vec<Conn> = (0..4).map(|_| server.conn()).collect();
@@ -244,7 +244,7 @@ fn messages_of_one_client_keep_their_order_over_cores() {
 }
 
 #[test]
-fn a_replica_whose_stream_waits_for_a_script_says_so() {
+fn a_replica_reports_that_its_stream_waits_for_a_script() {
     let primary = Server::basalt(&["--repl-diskless-sync-delay", "0"]);
     let replica = node(2);
     let mut conns = [(); 4].map(|()| replica.conn());

@@ -27,7 +27,7 @@ fn texts(reply: &Reply) -> Vec<String> {
 }
 
 #[test]
-fn who_waits_is_served_in_turn() {
+fn blocked_clients_are_served_in_order() {
     let server = Server::basalt(&["--shards", &SHARDS.to_string()]);
     let mut admin = server.conn();
     for key in keys() {
@@ -60,7 +60,7 @@ fn who_waits_is_served_in_turn() {
 }
 
 #[test]
-fn every_way_to_make_a_sorted_set_wakes_who_waits() {
+fn every_way_to_create_a_sorted_set_wakes_blocked_clients() {
     let server = Server::basalt(&["--shards", &SHARDS.to_string()]);
     let (mut admin, mut conn) = (server.conn(), server.conn());
     for key in keys() {

@@ -55,7 +55,7 @@ fn a_block_does_not_wait_for_its_own_reload() {
 /// A value keeps its contents and metadata when it moves to a key on another shard, by any command and any number of
 /// times.
 #[test]
-fn values_move_between_cores() {
+fn values_move_between_shards() {
     let server = node("4");
     let mut conn = server.conn();
     let keys = spread();
@@ -363,7 +363,7 @@ fn a_muted_block_is_silent() {
 
 /// Input that follows a block still runs if the block waits for other shards without holding locks.
 #[test]
-fn what_is_sent_behind_a_block_runs() {
+fn commands_pipelined_after_a_block_run() {
     for shards in ["1", "4"] {
         let server = node(shards);
         let mut conn = server.conn();
@@ -398,7 +398,7 @@ fn monitors_see_a_block_before_its_exec() {
 
 /// While a block waits for other shards, other transactions run on its shard. Each tracks its own changes.
 #[test]
-fn blocks_that_wait_beside_other_transactions() {
+fn waiting_blocks_interleave_with_other_transactions() {
     let mut server = node("4");
     std::thread::scope(|scope| {
         for n in 0..8 {

@@ -265,10 +265,10 @@ impl Conn {
     }
 
     /// Returns a reply if a complete one is available, without blocking.
-    pub fn read_if_there(&mut self) -> io::Result<Option<Reply>> {
+    pub fn try_read(&mut self) -> io::Result<Option<Reply>> {
         loop {
             let mut at = self.taken;
-            if !matches!(parse(&self.buf, &mut at), Parsed::Wants(_)) {
+            if !matches!(parse(&self.buf, &mut at), Parsed::Incomplete(_)) {
                 return self.read().map(Some);
             }
             if !wait_readable(&[self.fd()], Duration::ZERO)?[0] {
@@ -306,7 +306,7 @@ impl Conn {
                     let shown = escape(&self.buf[self.taken..]);
                     return Err(io::Error::new(ErrorKind::InvalidData, format!("{why} in \"{shown}\"")));
                 }
-                Parsed::Wants(more) => {
+                Parsed::Incomplete(more) => {
                     if self.fill(more)? == 0 {
                         let shown = escape(&self.buf[self.taken..]);
                         let why = format!("closed by the server, after \"{shown}\"");
@@ -393,13 +393,13 @@ pub fn is_gone(e: &io::Error) -> bool {
 enum Parsed {
     Whole(Reply),
     /// At least this many more bytes are needed.
-    Wants(usize),
+    Incomplete(usize),
     Broken(&'static str),
 }
 
 fn parse(buf: &[u8], at: &mut usize) -> Parsed {
-    let Some(rest) = buf.get(*at..) else { return Parsed::Wants(1) };
-    let Some(end) = rest.windows(2).position(|w| w == b"\r\n") else { return Parsed::Wants(1) };
+    let Some(rest) = buf.get(*at..) else { return Parsed::Incomplete(1) };
+    let Some(end) = rest.windows(2).position(|w| w == b"\r\n") else { return Parsed::Incomplete(1) };
     let (kind, line) = (rest.first().copied().unwrap_or(0), rest.get(1..end).unwrap_or_default());
     *at += end + 2;
     match kind {
@@ -425,7 +425,7 @@ fn parse(buf: &[u8], at: &mut usize) -> Parsed {
 }
 
 fn parse_bulk(buf: &[u8], at: &mut usize, kind: u8, len: usize) -> Parsed {
-    let Some(body) = buf.get(*at..*at + len + 2) else { return Parsed::Wants(*at + len + 2 - buf.len()) };
+    let Some(body) = buf.get(*at..*at + len + 2) else { return Parsed::Incomplete(*at + len + 2 - buf.len()) };
     if &body[len..] != b"\r\n" {
         return Parsed::Broken("a bulk without its end");
     }

@@ -27,7 +27,7 @@ pub use server::{Flavour, Launch, Server, free_port};
 use std::time::{Duration, Instant};
 
 /// Default timeout for a condition. It is generous, because only failing tests wait this long.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn ok() -> Reply {
     Reply::Simple(b"OK".to_vec())
@@ -46,7 +46,7 @@ pub fn config(conn: &mut Conn, name: &str) -> String {
 /// Polls `condition` until it holds, and panics with `what` after `WAIT_TIMEOUT`.
 #[track_caller]
 pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
-    wait_up_to(PATIENCE, what, condition);
+    wait_up_to(WAIT_TIMEOUT, what, condition);
 }
 
 #[track_caller]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Timeout that covers several elections, Sentinel's ten-second wait for an old primary, and thirty seconds of tilt
 /// mode after a stall.
-pub const BOUND: Duration = Duration::from_secs(120);
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A `down-after-milliseconds` so long that no node is marked down, however busy the machine is.
 pub const NEVER_DOWN_MS: u32 = 600_000;
@@ -28,7 +28,7 @@ impl Sentinels {
         text += lines;
         let sentinels = Sentinels(kinds.into_iter().map(|kind| Node::start_sentinel(kind, &text)).collect());
         sentinels.wait_for(primary, replicas);
-        wait_up_to(BOUND, "the Sentinels know each other", || {
+        wait_up_to(FAILOVER_TIMEOUT, "the Sentinels know each other", || {
             sentinels.0.iter().all(|sentinel| number(sentinel, "num-other-sentinels") == 2)
         });
         sentinels
@@ -37,15 +37,15 @@ impl Sentinels {
     /// Waits until all of them see these replicas of this primary with their links up.
     #[track_caller]
     pub fn wait_for(&self, primary: &Node, replicas: &[&Node]) {
-        wait_up_to(BOUND, "the Sentinels see the replicas", || {
+        wait_up_to(FAILOVER_TIMEOUT, "the Sentinels see the replicas", || {
             self.0.iter().all(|sentinel| replicas.iter().all(|node| sees_replica(sentinel, node, primary.port)))
         });
     }
 
     /// Waits until all of them name this node as the primary.
     #[track_caller]
-    pub fn wait_to_name(&self, node: &Node) {
-        wait_up_to(BOUND, "the Sentinels agree", || self.0.iter().all(|sentinel| named(sentinel) == node.port));
+    pub fn wait_for_primary(&self, node: &Node) {
+        wait_up_to(FAILOVER_TIMEOUT, "the Sentinels agree", || self.0.iter().all(|sentinel| primary_port(sentinel) == node.port));
     }
 
     #[track_caller]
@@ -59,13 +59,13 @@ impl Sentinels {
     #[track_caller]
     pub fn fail_over(&self) {
         let begun = || self.0[0].conn().cmd("SENTINEL FAILOVER group").text() == "OK";
-        wait_up_to(BOUND, "a failover is begun", begun);
+        wait_up_to(FAILOVER_TIMEOUT, "a failover is begun", begun);
     }
 }
 
 /// Returns the port of the node that a Sentinel currently reports as the primary.
 #[track_caller]
-pub fn named(sentinel: &Node) -> u16 {
+pub fn primary_port(sentinel: &Node) -> u16 {
     let address = sentinel.conn().cmd("SENTINEL GET-MASTER-ADDR-BY-NAME group").items();
     address[1].text().parse().expect("a port")
 }

@@ -1,6 +1,6 @@
 //! Starts, monitors and stops a server process.
 
-use super::{Conn, PATIENCE, Reply, conn, proc};
+use super::{Conn, WAIT_TIMEOUT, Reply, conn, proc};
 use std::collections::HashMap;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ffi::OsString;
@@ -318,7 +318,7 @@ impl Server {
     }
 
     /// Returns whether this is really Basalt. If not, prints that the Basalt-only test `what` is skipped.
-    pub fn is_basalt_or_say(&self, what: &str) -> bool {
+    pub fn is_basalt_or_skip(&self, what: &str) -> bool {
         if self.flavour == Flavour::Redis {
             println!("skipped: {what} is Basalt's own, and a redis-server plays Basalt here");
         }
@@ -339,7 +339,7 @@ impl Server {
             {
                 return;
             }
-            assert!(start.elapsed() < PATIENCE, "the server does not answer\n{}", self.log());
+            assert!(start.elapsed() < WAIT_TIMEOUT, "the server does not answer\n{}", self.log());
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -359,7 +359,7 @@ impl Server {
             if let Some(status) = self.poll_end() {
                 return status;
             }
-            assert!(start.elapsed() < PATIENCE, "the server does not end\n{}", self.log());
+            assert!(start.elapsed() < WAIT_TIMEOUT, "the server does not end\n{}", self.log());
             std::thread::sleep(Duration::from_millis(2));
         }
     }

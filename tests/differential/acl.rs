@@ -14,7 +14,7 @@
 
 use crate::common::{Conn, Reply, Rng, Server, seed};
 
-const CASES_A_USER: usize = 25;
+const CASES_PER_USER: usize = 25;
 const NAMES: &[&str] = &["a", "a1", "ab", "b", "b1", "c", "A", "a*", "get", "0"];
 const GLOBS: &[&str] = &["a*", "b*", "?", "?1", "[ab]*", "c", "[^a]*", "a\\*", "?*"];
 const RARE_RULES: &str = "allkeys ~* %R~* resetkeys allchannels &* resetchannels allcommands nocommands -@all +select|0 \
@@ -143,11 +143,11 @@ fn random_users_and_commands() {
     ];
     let (mut admins, mut clients) = (servers.each_ref().map(Server::conn), servers.each_ref().map(Server::conn));
     let (vocabulary, mut rng, mut denied) = (Vocabulary::of(&mut admins), Rng::new(seed()), 0);
-    for _ in 0..cases / CASES_A_USER {
+    for _ in 0..cases / CASES_PER_USER {
         let rules = next_user(&mut admins, &vocabulary, &mut rng);
         same(&mut clients, "AUTH u secret", &rules);
         same(&mut clients, rng.pick(&["AUTH u wrong", "AUTH nobody secret"]), &rules);
-        for _ in 0..CASES_A_USER {
+        for _ in 0..CASES_PER_USER {
             let (command, is_harmless) = vocabulary.command(&mut rng);
             let is_denied = same(&mut admins, &format!("ACL DRYRUN u {command}"), &rules).text() != "OK";
             denied += usize::from(is_denied);

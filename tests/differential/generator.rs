@@ -252,7 +252,7 @@ impl Gen {
     }
 
     /// Occasionally mutates a well-formed command by adding, removing or replacing an argument.
-    pub fn maybe_spoil(&mut self, args: &mut Args) {
+    pub fn maybe_mutate(&mut self, args: &mut Args) {
         // These are never mutated. A shortened COMMAND lists all of a server's commands. A HELLO that fails on its last
         // argument has already named the connection in Redis 7.0. SPOP without a count takes a random member. A scan
         // without its options stops at an arbitrary point.
@@ -294,11 +294,11 @@ pub enum Compare {
     /// The same top-level reply type.
     Kind,
     /// Exact, after normalising both replies with this function.
-    Through(fn(Reply) -> Reply),
+    Normalised(fn(Reply) -> Reply),
 }
 
 /// An intended difference, recognised by its command and both replies.
-pub struct Known {
+pub struct KnownDifference {
     pub reason: &'static str,
     pub matches: fn(args: &[Vec<u8>], redis: &Reply, basalt: &Reply) -> bool,
 }
@@ -330,7 +330,7 @@ pub const fn rule(weight: usize, make: fn(&mut Gen) -> Args) -> Rule {
     Rule { weight, make, compare: Compare::Exact }
 }
 
-pub const fn ruled(weight: usize, compare: Compare, make: fn(&mut Gen) -> Args) -> Rule {
+pub const fn rule_with(weight: usize, compare: Compare, make: fn(&mut Gen) -> Args) -> Rule {
     Rule { weight, make, compare }
 }
 
@@ -342,7 +342,7 @@ pub struct Family {
     pub rules: &'static [Rule],
     /// Steps that are more than a single command.
     pub special: Option<Special>,
-    pub known: &'static [Known],
+    pub known: &'static [KnownDifference],
     /// Whether the final state can be compared. False for families such as `connection`, which switches databases and
     /// protocols.
     pub check_dumps: bool,
@@ -373,7 +373,7 @@ impl Family {
         });
         let rule = rule.expect("a number below the sum of all weights falls on a rule");
         let mut args = (rule.make)(make);
-        make.maybe_spoil(&mut args);
+        make.maybe_mutate(&mut args);
         (args, rule.compare)
     }
 }

@@ -4,7 +4,7 @@ use crate::common::conn::{Conn, Reply, encode, escape};
 use crate::common::server::exchange;
 use crate::common::{Rng, Server, seed};
 use crate::families::set::is_newer_encoding;
-use crate::generator::{Args, Compare, Family, Gen, Known, Step};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Step};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -88,7 +88,7 @@ struct Pair {
     redis: Side,
     basalt: Side,
     /// How often each intended difference occurred.
-    forgiven: BTreeMap<&'static str, usize>,
+    known_differences: BTreeMap<&'static str, usize>,
 }
 
 struct Mismatch {
@@ -107,7 +107,7 @@ pub fn run(family: &Family, shards: usize) {
     let mut pair = Pair {
         redis: Side::new("redis", Server::redis(&debug)),
         basalt: Side::new("basalt", Server::basalt(&[debug[0], debug[1], "--shards", &shards.to_string()])),
-        forgiven: BTreeMap::new(),
+        known_differences: BTreeMap::new(),
     };
     pair.start_over();
     let payloads = payloads(&mut pair.redis.conn);
@@ -128,7 +128,7 @@ pub fn run(family: &Family, shards: usize) {
             shortest.iter().map(|step| show(step)).collect::<Vec<_>>().join("\n")
         );
     }
-    for (reason, times) in &pair.forgiven {
+    for (reason, times) in &pair.known_differences {
         println!("{times} times a known difference: {reason}");
     }
     pair.redis.server.assert_healthy();
@@ -230,7 +230,7 @@ impl Pair {
         basalt: &Result<Reply, String>,
     ) -> Result<(), String> {
         if let (Ok(redis), Ok(basalt)) = (redis, basalt)
-            && (agree(compare, redis, basalt) || self.forgive(family.known, args, redis, basalt))
+            && (agree(compare, redis, basalt) || self.accept_known_difference(family.known, args, redis, basalt))
         {
             return Ok(());
         }
@@ -246,9 +246,9 @@ impl Pair {
         ))
     }
 
-    fn forgive(&mut self, known: &[Known], args: &[Vec<u8>], redis: &Reply, basalt: &Reply) -> bool {
+    fn accept_known_difference(&mut self, known: &[KnownDifference], args: &[Vec<u8>], redis: &Reply, basalt: &Reply) -> bool {
         let Some(known) = known.iter().find(|known| (known.matches)(args, redis, basalt)) else { return false };
-        *self.forgiven.entry(known.reason).or_default() += 1;
+        *self.known_differences.entry(known.reason).or_default() += 1;
         true
     }
 
@@ -411,7 +411,7 @@ fn agree(compare: Compare, redis: &Reply, basalt: &Reply) -> bool {
         Compare::AnyOrder => sorted(redis) == sorted(basalt),
         Compare::Shape => shape(redis, usize::MAX) == shape(basalt, usize::MAX),
         Compare::Kind => shape(redis, 0) == shape(basalt, 0),
-        Compare::Through(function) => function(redis.clone()) == function(basalt.clone()),
+        Compare::Normalised(function) => function(redis.clone()) == function(basalt.clone()),
     }
 }
 

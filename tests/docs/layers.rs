@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `src`, from the top down, as the table lists them.
-fn floors(readme: &str) -> Vec<&str> {
+fn layers(readme: &str) -> Vec<&str> {
     let rows = readme.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     rows.map(|(folder, _)| folder).collect()
 }
@@ -41,7 +41,7 @@ fn used(code: &str) -> impl Iterator<Item = &str> {
 fn no_folder_uses_one_above_it() {
     let source = super::root().join("src");
     let readme = fs::read_to_string(source.join("README.md")).expect("src/README.md");
-    let floors = floors(&readme);
+    let floors = layers(&readme);
     let mut files: Vec<PathBuf> = Vec::new();
     super::sources(&source, &mut files);
     // These two files only declare modules.

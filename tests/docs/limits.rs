@@ -230,7 +230,7 @@ pub fn of_a_node() -> String {
         ),
         (
             "replies of one connection that other cores owe, and bytes of the commands that they answer",
-            format!("{}, {}", shard::REPLIES_WAITING, bytes(shard::REQUESTED_BYTES)),
+            format!("{}, {}", shard::MAX_PENDING_REPLIES, bytes(shard::MAX_IN_FLIGHT_BYTES)),
             effect("Its further commands wait until half of them have come."),
         ),
         (

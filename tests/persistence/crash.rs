@@ -20,7 +20,7 @@ const WAYS: u64 = 7;
 /// on one shard and pipeline. The others spread their keys and wait for each reply.
 struct Writer {
     prefix: String,
-    most_at_once: usize,
+    max_pipeline: usize,
     rng: Rng,
     sent: u64,
     acknowledged: u64,
@@ -34,7 +34,7 @@ impl Writer {
             if name.is_multiple_of(2) { (format!("{{writer-{name}}}"), 8) } else { (format!("writer-{name}"), 1) };
         Writer {
             prefix,
-            most_at_once,
+            max_pipeline: most_at_once,
             rng: Rng::new(seed ^ ((name as u64) << 32)),
             sent: 0,
             acknowledged: 0,
@@ -66,7 +66,7 @@ impl Writer {
     fn write(&mut self, mut conn: Conn, total: &AtomicU64) {
         loop {
             let first = self.sent + 1;
-            self.sent += 1 + self.rng.below(self.most_at_once) as u64;
+            self.sent += 1 + self.rng.below(self.max_pipeline) as u64;
             let mut bytes = Vec::new();
             for number in first..=self.sent {
                 for line in self.commands(number) {
@@ -166,17 +166,17 @@ fn crash(shards: usize, policy: &str) -> u64 {
 }
 
 #[test]
-fn always_means_always_on_one_core() {
+fn always_loses_nothing_on_one_shard() {
     assert_eq!(crash(1, "always"), 0);
 }
 
 #[test]
-fn always_means_always_on_two_cores() {
+fn always_loses_nothing_on_two_shards() {
     assert_eq!(crash(2, "always"), 0);
 }
 
 #[test]
-fn always_means_always_on_four_cores() {
+fn always_loses_nothing_on_four_shards() {
     assert_eq!(crash(4, "always"), 0);
 }
 

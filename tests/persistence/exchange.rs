@@ -48,7 +48,7 @@ pub fn assert_same(now: &Contents, before: &Contents, what: &str) {
 }
 
 /// Restarts the node as another kind of server, on the same files.
-pub fn become_another(node: &mut Node, kind: Kind) {
+pub fn restart_as(node: &mut Node, kind: Kind) {
     let mut text: String = node
         .config_file()
         .lines()
@@ -64,8 +64,8 @@ pub fn become_another(node: &mut Node, kind: Kind) {
 }
 
 #[track_caller]
-fn goes_round(directives: &[(&str, &str)]) {
-    let mix = Mix { short_lives: false, ..Mix::KEEPING };
+fn round_trip(directives: &[(&str, &str)]) {
+    let mix = Mix { short_ttls: false, ..Mix::KEEPING };
     let mut node = Node::start(Kind::Redis, directives);
     for (round, kind) in [Kind::Basalt(2), Kind::Redis, Kind::Basalt(4), Kind::Basalt(1)].into_iter().enumerate() {
         let load = Load::start(node.port, seed() + round as u64, mix);
@@ -73,22 +73,22 @@ fn goes_round(directives: &[(&str, &str)]) {
         load.stop();
         let before = contents(&node);
         node.stop();
-        become_another(&mut node, kind);
+        restart_as(&mut node, kind);
         assert_same(&contents(&node), &before, &format!("round {round}, to {kind:?}"));
     }
 }
 
 #[test]
-fn snapshots_go_round() {
-    goes_round(&[("save", "10000 100000000")]);
+fn snapshots_round_trip() {
+    round_trip(&[("save", "10000 100000000")]);
 }
 
 #[test]
-fn append_only_files_go_round() {
-    goes_round(&[("appendonly", "yes"), ("auto-aof-rewrite-min-size", "100kb")]);
+fn append_only_files_round_trip() {
+    round_trip(&[("appendonly", "yes"), ("auto-aof-rewrite-min-size", "100kb")]);
 }
 
 #[test]
-fn append_only_files_without_a_preamble_go_round() {
-    goes_round(&[("appendonly", "yes"), ("aof-use-rdb-preamble", "no"), ("aof-timestamp-enabled", "yes")]);
+fn append_only_files_without_a_preamble_round_trip() {
+    round_trip(&[("appendonly", "yes"), ("aof-use-rdb-preamble", "no"), ("aof-timestamp-enabled", "yes")]);
 }

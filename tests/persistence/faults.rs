@@ -66,7 +66,7 @@ fn a_full_disk_stops_writers_until_there_is_room() {
 }
 
 #[test]
-fn a_snapshot_that_fails_leaves_the_one_before() {
+fn a_failed_snapshot_keeps_the_previous_one() {
     let mut node = Node::start(Kind::Basalt(2), &[("save", "10000 100000000")]);
     let mut conn = node.conn();
     conn.ok("SET kept yes");
@@ -94,7 +94,7 @@ fn a_snapshot_that_fails_leaves_the_one_before() {
 }
 
 #[test]
-fn a_folder_that_is_gone_is_told_of() {
+fn a_missing_folder_is_reported() {
     let node = Node::start(Kind::Basalt(1), &[("enable-protected-configs", "yes")]);
     let mut conn = node.conn();
     let gone = node.file.parent().expect("a folder").join("gone");
@@ -110,7 +110,7 @@ fn a_folder_that_is_gone_is_told_of() {
 }
 
 #[test]
-fn a_second_node_keeps_its_hands_off() {
+fn a_second_node_does_not_touch_the_files() {
     for directives in [&[("appendonly", "yes")][..], &[("save", "100 100")]] {
         let node = Node::start(Kind::Basalt(1), directives);
         let dir = node.file.parent().expect("a folder").display().to_string();
@@ -192,7 +192,7 @@ fn a_damaged_snapshot_stops_the_start() {
 }
 
 #[test]
-fn a_rewriting_that_fails_stops_nobody() {
+fn a_failed_rewrite_blocks_no_client() {
     let node = Node::start(Kind::Basalt(2), &[("appendonly", "yes")]);
     let mut conn = node.conn();
     conn.ok(&format!("SET a {}", "v".repeat(10_000)));
@@ -228,13 +228,13 @@ fn the_first_write_after_a_promotion_waits_for_the_disk() {
     fill_disk(&node);
     let mut conn = node.conn();
     write_too_much(&node, &mut conn);
-    assert_eq!(conn.read_if_there().unwrap(), None);
+    assert_eq!(conn.try_read().unwrap(), None);
     limit_files(&node, None);
     assert_eq!(conn.read().unwrap().text(), "OK");
 }
 
 #[test]
-fn a_read_over_several_cores_waits_only_for_writes_that_it_sees() {
+fn a_multi_shard_read_waits_only_for_writes_that_it_sees() {
     let node = Node::start(Kind::Basalt(4), &[("appendonly", "yes"), ("appendfsync", "always")]);
     let mut writer = node.conn();
     fill_disk(&node);
@@ -248,7 +248,7 @@ fn a_read_over_several_cores_waits_only_for_writes_that_it_sees() {
     words.push("unsaved");
     readers.iter_mut().for_each(|reader| reader.send(&words).unwrap());
     wait_until("all have run", || node.conn().cmd("INFO commandstats").text().contains("cmdstat_exists:calls=16,"));
-    readers.iter_mut().for_each(|reader| assert_eq!(reader.read_if_there().unwrap(), None));
+    readers.iter_mut().for_each(|reader| assert_eq!(reader.try_read().unwrap(), None));
     limit_files(&node, None);
     readers.iter_mut().for_each(|reader| assert_eq!(reader.read().unwrap().int(), 1));
 }

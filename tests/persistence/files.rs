@@ -70,7 +70,7 @@ fn rewrite(server: &Server, conn: &mut Conn, number: u32) {
 }
 
 #[test]
-fn redis_goes_on_from_our_files_and_we_from_its() {
+fn redis_and_basalt_continue_from_each_others_files() {
     let launch = Launch::redis();
     let dir = launch.shared_dir();
     let mut server = redis_from(&dir);
@@ -122,7 +122,7 @@ fn redis_goes_on_from_our_files_and_we_from_its() {
 }
 
 #[test]
-fn redis_starts_from_files_that_were_begun_by_us() {
+fn redis_starts_from_files_created_by_basalt() {
     let launch = Launch::redis();
     let dir = launch.shared_dir();
     let disk = Disk::new(dir.path());

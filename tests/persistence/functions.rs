@@ -1,7 +1,7 @@
 //! Checks that function libraries are persisted and replicated with the data.
 
 use crate::common::{Kind, Node, wait_until};
-use crate::exchange::become_another;
+use crate::exchange::restart_as;
 
 fn load(node: &Node, name: &str) {
     let code = format!(
@@ -16,21 +16,21 @@ fn has(node: &Node, name: &str) -> bool {
 }
 
 #[test]
-fn they_go_through_files() {
+fn libraries_survive_a_restart() {
     for directive in [("save", "10000 100000000"), ("appendonly", "yes")] {
         let mut node = Node::start(Kind::Redis, &[directive]);
         let names = ["one", "two", "three"];
         for (round, kind) in [Kind::Basalt(2), Kind::Basalt(1), Kind::Redis].into_iter().enumerate() {
             load(&node, names[round]);
             node.stop();
-            become_another(&mut node, kind);
+            restart_as(&mut node, kind);
             assert!(names[..=round].iter().all(|name| has(&node, name)), "{directive:?} {kind:?}");
         }
     }
 }
 
 #[test]
-fn replicas_have_those_of_their_primary() {
+fn replicas_have_their_primarys_libraries() {
     for kinds in [[Kind::Basalt(2), Kind::Basalt(3)], [Kind::Redis, Kind::Basalt(2)], [Kind::Basalt(1), Kind::Redis]] {
         let [primary, replica] = kinds.map(|kind| Node::start(kind, &[]));
         load(&replica, "own");

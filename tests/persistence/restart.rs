@@ -57,7 +57,7 @@ fn an_orderly_restart_costs_no_full_synchronisation() {
 }
 
 #[test]
-fn nor_does_one_from_a_snapshot() {
+fn a_restart_from_a_snapshot_costs_no_full_synchronisation() {
     orderly(SAVED);
 }
 

@@ -16,7 +16,7 @@ fn fill(node: &Node) {
 }
 
 #[test]
-fn an_end_in_the_middle_of_a_snapshot_saves_what_there_is_then() {
+fn a_shutdown_during_a_snapshot_saves_the_latest_data() {
     let mut node = Node::start(Kind::Basalt(2), &[SAVED]);
     let replica = Node::start(Kind::Basalt(1), &[]);
     replica.replicate(node.port);
@@ -34,7 +34,7 @@ fn an_end_in_the_middle_of_a_snapshot_saves_what_there_is_then() {
 }
 
 #[test]
-fn one_snapshot_at_a_time_and_those_asked_for_come_later() {
+fn snapshots_run_one_at_a_time_and_requests_are_queued() {
     let node = Node::start(Kind::Basalt(2), &[("appendonly", "yes")]);
     fill(&node);
     let mut conn = node.conn();
@@ -54,7 +54,7 @@ fn one_snapshot_at_a_time_and_those_asked_for_come_later() {
 #[test]
 fn an_append_only_file_can_begin_and_end_at_any_time() {
     let mut node = Node::start(Kind::Basalt(2), &[]);
-    let load = Load::start(node.port, seed(), Mix { short_lives: false, ..Mix::KEEPING });
+    let load = Load::start(node.port, seed(), Mix { short_ttls: false, ..Mix::KEEPING });
     load.wait_for(500);
     for round in 0..6 {
         node.set("appendonly", if round % 2 == 0 { "yes" } else { "no" });
@@ -77,7 +77,7 @@ fn an_append_only_file_can_begin_and_end_at_any_time() {
 }
 
 #[test]
-fn it_begins_anew_where_the_folder_is_another() {
+fn the_append_only_file_restarts_in_a_new_folder() {
     let node = Node::start(Kind::Basalt(2), &[("appendonly", "yes"), ("enable-protected-configs", "yes")]);
     fill(&node);
     let folder = node.file.with_file_name("other");
@@ -94,7 +94,7 @@ fn it_begins_anew_where_the_folder_is_another() {
 }
 
 #[test]
-fn a_value_longer_than_what_is_handed_over_at_once_is_one() {
+fn a_value_longer_than_one_chunk_stays_whole() {
     let mut node = Node::start(Kind::Basalt(2), &[("appendonly", "yes"), ("aof-timestamp-enabled", "yes")]);
     let value = "v".repeat(20 << 20);
     let mut conn = node.conn();
@@ -137,7 +137,7 @@ fn a_node_that_ends_leaves_nothing_half_written() {
 }
 
 #[test]
-fn who_waits_for_a_file_hears_of_its_end() {
+fn a_client_waiting_for_the_file_is_answered_when_it_is_turned_off() {
     let node = Node::start(Kind::Basalt(2), &[("appendonly", "yes")]);
     let mut conn = node.conn();
     conn.ok("SET a 1");
@@ -148,7 +148,7 @@ fn who_waits_for_a_file_hears_of_its_end() {
 }
 
 #[test]
-fn what_was_flushed_does_not_come_back() {
+fn flushed_keys_do_not_come_back() {
     let mut node = Node::start(Kind::Basalt(2), &[SAVED]);
     fill(&node);
     let mut conn = node.conn();
@@ -238,7 +238,7 @@ fn a_replica_reloads_and_ends_while_its_primary_writes() {
     admin.send(&["DEBUG", "RELOAD"]).unwrap();
     wait_until("it has reloaded", || {
         writer.ok("INCR count");
-        admin.read_if_there().unwrap().inspect(|reply| assert_eq!(reply.text(), "OK")).is_some()
+        admin.try_read().unwrap().inspect(|reply| assert_eq!(reply.text(), "OK")).is_some()
     });
     wait_synced(&primary, &[&replica]);
     let load = Load::start(primary.port, seed(), Mix::KEEPING);

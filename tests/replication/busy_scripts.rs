@@ -1,8 +1,8 @@
 //! A node whose script has passed `busy-reply-threshold` looks to Sentinels like a busy Redis.
 
-use crate::common::sentinels::{BOUND, NEVER_DOWN_MS};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS};
 use crate::common::{Conn, Kind, Node, Reply, Sentinels, wait_until, wait_up_to};
-use crate::support::{at_once, wait_link_up};
+use crate::support::{in_parallel, wait_link_up};
 
 const NODE: Kind = Kind::Basalt(2);
 const THRESHOLD: (&str, &str) = ("busy-reply-threshold", "20");
@@ -34,13 +34,13 @@ fn watch(kind: Kind, primary: &Node, replicas: &[&Node]) -> Sentinels {
 
 #[test]
 fn sentinels_replace_a_primary_whose_script_cannot_be_killed() {
-    at_once(vec![Kind::Redis, Kind::Basalt(1)], |kind| {
+    in_parallel(vec![Kind::Redis, Kind::Basalt(1)], |kind| {
         let primary = Node::start(NODE, &[THRESHOLD]);
         let replica = replica_of(&primary, &[]);
         let sentinels = watch(*kind, &primary, &[&replica]);
         let _runner = make_busy(&primary, "EVAL", ENDLESS_WRITE);
         sentinels.set_down_after(DOWN_AFTER_MS);
-        sentinels.wait_to_name(&replica);
+        sentinels.wait_for_primary(&replica);
         assert!(replica.conn().cmd("GET held").is_nil());
         // The leader disconnects the clients of the old primary at about this time.
         wait_until("a write is answered", || {
@@ -54,16 +54,16 @@ fn sentinels_replace_a_primary_whose_script_cannot_be_killed() {
 
 #[test]
 fn sentinels_kill_the_script_of_a_replica() {
-    at_once(vec![Kind::Redis, Kind::Basalt(1)], |kind| {
+    in_parallel(vec![Kind::Redis, Kind::Basalt(1)], |kind| {
         let primary = Node::start(NODE, &[]);
         let replica = replica_of(&primary, &[THRESHOLD]);
         let sentinels = watch(*kind, &primary, &[&replica]);
         let mut runner = make_busy(&replica, "EVAL_RO", "while true do end");
         primary.conn().ok("SET held 1");
         sentinels.set_down_after(DOWN_AFTER_MS);
-        runner.set_timeout(BOUND);
+        runner.set_timeout(FAILOVER_TIMEOUT);
         assert!(runner.read().expect("a reply").text().contains("Script killed by user"));
-        wait_up_to(BOUND, "the replica catches up", || runner.cmd("EXISTS held").int() == 1);
+        wait_up_to(FAILOVER_TIMEOUT, "the replica catches up", || runner.cmd("EXISTS held").int() == 1);
     });
 }
 

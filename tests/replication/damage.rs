@@ -4,7 +4,7 @@
 use crate::common::conn::encode;
 use crate::common::{Kind, Node, Rng, seed, wait_until};
 use crate::support::fake::{Answer, FakePrimary, ID, SnapshotFraming, full_resync, take_snapshot};
-use crate::support::{at_once, wait_link_up};
+use crate::support::{in_parallel, wait_link_up};
 use std::sync::{Arc, Mutex};
 
 const OFFSET: i64 = 1000;
@@ -79,7 +79,7 @@ fn odd_headers(good: &[u8]) -> Vec<Case> {
 }
 
 /// Sends every faulty answer to one replica in turn, and finally the valid snapshot.
-fn takes_none_but_the_good(&(load, form): &(&str, SnapshotFraming), seed: u64) {
+fn accepts_only_the_valid_snapshot(&(load, form): &(&str, SnapshotFraming), seed: u64) {
     let source = source();
     let good = take_snapshot(source.port).expect("a snapshot of a redis-server");
     let mut replica = Node::start(Kind::Basalt(2), &[("repl-diskless-load", load)]);
@@ -141,7 +141,7 @@ fn damaged_snapshots_are_refused() {
     for load in ["swapdb", "disabled", "on-empty-db"] {
         cases.extend([(load, SnapshotFraming::Length), (load, SnapshotFraming::EofMark)]);
     }
-    at_once(cases, |case| takes_none_but_the_good(case, seed));
+    in_parallel(cases, |case| accepts_only_the_valid_snapshot(case, seed));
 }
 
 /// Returns a stream with every kind of element, and the offsets at which a command ends outside a block.
@@ -220,7 +220,7 @@ fn broken_at_every_byte(&(kind, first): &(Kind, usize)) {
     });
     let replica = Node::start(kind, &[("repl-diskless-load", "swapdb")]);
     replica.replicate(fake.port);
-    crate::common::wait_up_to(crate::common::PATIENCE * 6, "all of the stream was applied", || {
+    crate::common::wait_up_to(crate::common::WAIT_TIMEOUT * 6, "all of the stream was applied", || {
         let progress = progress.lock().unwrap_or_else(|e| e.into_inner());
         assert!(progress.wrong.is_empty(), "{:?}", progress.wrong);
         progress.sent == total && replica.info().link_up() && replica.info().offset() == OFFSET + total as i64
@@ -243,12 +243,12 @@ fn broken_at_every_byte(&(kind, first): &(Kind, usize)) {
 
 #[test]
 fn a_stream_that_breaks_at_every_byte() {
-    at_once(vec![(Kind::Basalt(1), 1), (Kind::Basalt(2), 2), (Kind::Basalt(4), 3)], broken_at_every_byte);
+    in_parallel(vec![(Kind::Basalt(1), 1), (Kind::Basalt(2), 2), (Kind::Basalt(4), 3)], broken_at_every_byte);
 }
 
 /// A malformed stream closes the link without crashing the node.
 #[test]
-fn a_stream_of_nonsense() {
+fn a_malformed_stream_closes_the_link() {
     let empty = take_snapshot(Node::start(Kind::Redis, &[]).port).expect("a snapshot of a redis-server");
     // Each round marks its data, because the replica shows the previous round's data until it has loaded.
     let fine = |round: &str| {

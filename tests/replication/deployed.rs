@@ -1,7 +1,7 @@
 //! Tests the example group in `deploy/sentinel`, started by its script.
 
 use crate::common::node::Info;
-use crate::common::sentinels::{BOUND, NEVER_DOWN_MS};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS};
 use crate::common::server::{TempDir, basalt_binary};
 use crate::common::{Conn, Flavour, Launch, free_port, wait_up_to};
 use std::fs;
@@ -62,18 +62,18 @@ fn one_command_starts_a_group_that_fails_over() {
         sentinel.ok("AUTH PASSWORD-OF-THE-SENTINELS");
         // Detect failure only by refused connections, because a live node can be silent on a busy machine.
         sentinel.ok(&format!("SENTINEL SET group down-after-milliseconds {NEVER_DOWN_MS}"));
-        wait_up_to(BOUND, "the Sentinel knows all instances", || {
+        wait_up_to(FAILOVER_TIMEOUT, "the Sentinel knows all instances", || {
             let primary = sentinel.cmd("SENTINEL PRIMARY group");
             ["num-slaves", "num-other-sentinels"].iter().all(|name| primary.get(name).expect("a field").text() == "2")
         });
         sentinel
     });
     group.kill("primary");
-    wait_up_to(BOUND, "a replica takes over", || {
+    wait_up_to(FAILOVER_TIMEOUT, "a replica takes over", || {
         sentinel.cmd("SENTINEL GET-PRIMARY-ADDR-BY-NAME group").items()[1].text() != port.to_string()
     });
     let file = group.0.path().join("primary.conf");
     let status = Command::new(basalt_binary()).arg(file).status().expect("the old primary starts");
     assert!(status.success());
-    wait_up_to(BOUND, "the old primary is a replica", || node_info(port).is_ok_and(|info| info.link_up()));
+    wait_up_to(FAILOVER_TIMEOUT, "the old primary is a replica", || node_info(port).is_ok_and(|info| info.link_up()));
 }

@@ -1,9 +1,9 @@
 //! A primary restarts without its data. A watched replica keeps its own; an unwatched one copies, as in Redis.
 
 use crate::common::Kind::{self, Basalt, Redis};
-use crate::common::sentinels::{BOUND, NEVER_DOWN_MS, Sentinels};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS, Sentinels};
 use crate::common::{Conn, Node, wait_until, wait_up_to};
-use crate::support::{at_once, wait_link_up, wait_synced};
+use crate::support::{in_parallel, wait_link_up, wait_synced};
 
 const KEYS: i64 = 100;
 
@@ -60,7 +60,7 @@ fn wait_for_refusal(replica: &Node) {
 #[test]
 fn a_watched_replica_keeps_its_data_until_it_is_told_to_copy() {
     let cases = vec![(Basalt(2), "disabled", 0), (Basalt(1), "swapdb", 3), (Redis, "on-empty-db", 3)];
-    at_once(cases, |&(kind, load, writes)| {
+    in_parallel(cases, |&(kind, load, writes)| {
         let (mut primary, replica) = group(kind, &[("repl-diskless-load", load)]);
         let (_sentinel, before) = (watch(&replica), replica.info());
         // A REPLICAOF that changes nothing does not authorise copying after a later restart.
@@ -98,8 +98,8 @@ fn sentinels_replace_the_empty_primary() {
     primary.restart();
     wait_until("Redis has copied the empty primary", || keys(&copier) == 0);
     replica.resume();
-    sentinels.wait_to_name(&replica);
-    wait_up_to(BOUND, "the other nodes follow", || {
+    sentinels.wait_for_primary(&replica);
+    wait_up_to(FAILOVER_TIMEOUT, "the other nodes follow", || {
         [&primary, &copier].iter().all(|node| {
             let info = node.info();
             info.link_up() && info.number("master_port") == i64::from(replica.port)
@@ -178,7 +178,7 @@ fn keys_that_were_deleted_while_the_replica_was_away_are_not_defended() {
 
 #[test]
 fn a_replica_that_restarts_from_its_files_waits_for_sentinels() {
-    at_once(vec![("save", "3600 1"), ("appendonly", "yes")], |directive| {
+    in_parallel(vec![("save", "3600 1"), ("appendonly", "yes")], |directive| {
         let (mut primary, mut replica) = group(Basalt(1), &[*directive]);
         replica.stop();
         primary.kill();

@@ -2,7 +2,7 @@
 //! they follow it with a partial resync, and all end up with the same data.
 
 use crate::common::{Conn, Kind, Link, Node, seed, wait_until};
-use crate::support::{Load, Mix, at_once, wait_link_up, wait_synced};
+use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 
 const DIRECTIVES: &[(&str, &str)] = &[("repl-backlog-size", "32mb")];
 /// Directives with which the stream is idle when there are no writes.
@@ -43,7 +43,7 @@ fn killed(kinds: &[Kind], seed: u64) {
     wait_until("all replicas see it", || nodes.iter().all(|node| !node.info().link_up()));
     let new = nodes.remove(furthest(&nodes));
     new.promote();
-    load.turn_to(new.port);
+    load.set_port(new.port);
     load.wait_for(1000);
     let info = new.info();
     assert_eq!(info.text("master_replid2"), id, "the history it comes from");
@@ -76,11 +76,11 @@ const GROUPS: [&[Kind]; 5] = [
 #[test]
 fn a_killed_primary() {
     let seed = seed();
-    at_once(GROUPS.to_vec(), |kinds| killed(kinds, seed));
+    in_parallel(GROUPS.to_vec(), |kinds| killed(kinds, seed));
 }
 
 /// Pauses all writes on a primary, including expiry, and waits until its replicas have caught up.
-fn stand_still(primary: &Node, replicas: &[&Node]) {
+fn pause_and_drain(primary: &Node, replicas: &[&Node]) {
     wait_synced(primary, replicas);
     primary.conn().ok("CLIENT PAUSE 600000 WRITE");
     let offset = primary.info().offset();
@@ -88,7 +88,7 @@ fn stand_still(primary: &Node, replicas: &[&Node]) {
 }
 
 /// Lifts the pause that `pause_and_drain` set.
-fn go_on(node: &Node) {
+fn unpause(node: &Node) {
     node.conn().ok("CLIENT UNPAUSE");
 }
 
@@ -98,13 +98,13 @@ fn switched(kinds: &[Kind], seed: u64) {
     let load = Load::start(nodes[0].port, seed, Mix::ALL);
     load.wait_for(2000);
     load.stop();
-    stand_still(&nodes[0], &nodes[1..].iter().collect::<Vec<_>>());
+    pause_and_drain(&nodes[0], &nodes[1..].iter().collect::<Vec<_>>());
     let fulls = || nodes.iter().map(|node| node.info().number("sync_full")).sum::<i64>();
     let before = fulls();
     nodes[1].promote();
     for node in nodes.iter().filter(|node| node.port != nodes[1].port) {
         node.replicate(nodes[1].port);
-        go_on(node);
+        unpause(node);
         wait_link_up(node);
     }
     let load = Load::start(nodes[1].port, seed + 1, Mix::ALL);
@@ -118,7 +118,7 @@ fn switched(kinds: &[Kind], seed: u64) {
 #[test]
 fn roles_that_are_switched_by_hand() {
     let seed = seed();
-    at_once(GROUPS.to_vec(), |kinds| switched(kinds, seed));
+    in_parallel(GROUPS.to_vec(), |kinds| switched(kinds, seed));
 }
 
 /// Promotes the middle node of a chain. Its downstream nodes stay connected or resync partially, and its former
@@ -132,7 +132,7 @@ fn turned_chain(kinds: &[Kind], seed: u64) {
     let load = Load::start(nodes[0].port, seed, Mix::ALL);
     load.wait_for(1500);
     load.stop();
-    stand_still(&nodes[0], &nodes[1..].iter().collect::<Vec<_>>());
+    pause_and_drain(&nodes[0], &nodes[1..].iter().collect::<Vec<_>>());
     let before: Vec<i64> = nodes.iter().map(|node| node.info().number("sync_full")).collect();
     nodes[1].promote();
     let load = Load::start(nodes[1].port, seed + 1, Mix::ALL);
@@ -140,7 +140,7 @@ fn turned_chain(kinds: &[Kind], seed: u64) {
     wait_link_up(&nodes[2]);
     // The first node has no writes that the second lacks, so it can follow.
     nodes[0].replicate(nodes[2].port);
-    go_on(&nodes[0]);
+    unpause(&nodes[0]);
     wait_link_up(&nodes[0]);
     load.wait_for(1000);
     load.stop();
@@ -157,7 +157,7 @@ fn a_chain_turned_around() {
         &[Kind::Redis, Kind::Basalt(2), Kind::Redis],
         &[Kind::Basalt(2), Kind::Redis, Kind::Basalt(4)],
     ];
-    at_once(chains, |kinds| turned_chain(kinds, seed));
+    in_parallel(chains, |kinds| turned_chain(kinds, seed));
 }
 
 /// The old primary's unreplicated writes must be discarded when it returns as a replica.
@@ -185,9 +185,9 @@ fn diverged(kinds: &[Kind], seed: u64) {
 }
 
 #[test]
-fn a_primary_with_writes_that_nobody_got() {
+fn unreplicated_writes_of_the_old_primary_are_discarded() {
     let seed = seed();
-    at_once(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| diverged(kinds, seed));
+    in_parallel(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| diverged(kinds, seed));
 }
 
 /// With FAILOVER, the primary waits until a replica has caught up and then swaps roles with it. No acknowledged write
@@ -206,7 +206,7 @@ fn failover(kinds: &[Kind], command: &str, seed: u64) {
     wait_until("a replica has taken over", || nodes[1..].iter().any(|node| !node.info().is_replica()));
     let new = nodes[1..].iter().position(|node| !node.info().is_replica());
     let new = &nodes[1 + new.expect("a replica that became primary")];
-    load.turn_to(new.port);
+    load.set_port(new.port);
     load.wait_for(500);
     let others: Vec<&Node> = nodes.iter().filter(|node| node.port != new.port).collect();
     // The old primary follows by itself.
@@ -222,13 +222,13 @@ fn failover(kinds: &[Kind], command: &str, seed: u64) {
 }
 
 #[test]
-fn failover_of_a_primary_that_lives() {
+fn failover_of_a_live_primary() {
     let seed = seed();
     let mut cases = Vec::new();
     for kinds in GROUPS {
         cases.extend([(kinds, "FAILOVER"), (kinds, "FAILOVER TO 127.0.0.1 PORT TIMEOUT 10000")]);
     }
-    at_once(cases, |(kinds, command)| failover(kinds, command, seed));
+    in_parallel(cases, |(kinds, command)| failover(kinds, command, seed));
 }
 
 /// With a stalled replica, FAILOVER waits, refuses a second FAILOVER, and can be aborted. With FORCE it proceeds after
@@ -281,12 +281,12 @@ fn failover_that_waits(kinds: &[Kind]) {
 
 #[test]
 fn failover_that_is_held_up() {
-    at_once(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| failover_that_waits(kinds));
+    in_parallel(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| failover_that_waits(kinds));
 }
 
 /// If FAILOVER is aborted while the replica is being asked to take over, blocked writes still run on the old primary.
 #[test]
-fn failover_that_is_called_off_late() {
+fn failover_that_is_aborted_late() {
     for kind in [Kind::Basalt(2), Kind::Redis] {
         let nodes = [kind, Kind::Basalt(2)].map(|kind| Node::start(kind, &[("repl-timeout", "60")]));
         nodes[1].replicate(nodes[0].port);

@@ -4,7 +4,7 @@
 use crate::common::conn::{encode, encode_into};
 use crate::common::{Conn, Kind, Node, Reply, shard_of, wait_until};
 use crate::support::fake::{Answer, FakePrimary, SnapshotFraming, await_psync, full_resync, take_snapshot};
-use crate::support::{at_once, wait_link_up, wait_synced};
+use crate::support::{in_parallel, wait_link_up, wait_synced};
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ fn send_block(conn: &mut Conn, commands: &[Vec<&[u8]>]) {
 /// A replica accepts everything that its primary accepted: large values, blocks, values built by commands, and
 /// snapshots of them.
 #[test]
-fn limits_for_clients_are_not_for_the_primary() {
+fn client_limits_do_not_apply_to_the_primary() {
     let kinds = vec![(Kind::Redis, Kind::Basalt(2)), (Kind::Basalt(2), Kind::Basalt(2))];
-    at_once(kinds, |&(primary, replica)| {
+    in_parallel(kinds, |&(primary, replica)| {
         let primary = Node::start(primary, &[("repl-backlog-size", "50mb")]);
         let replica = Node::start(replica, LOW_LIMITS);
         let (large, part) = (vec![b'v'; 1_500_000], vec![b'p'; 50_000]);
@@ -156,7 +156,7 @@ fn a_stream_ends_where_it_cannot_be_followed() {
 #[test]
 fn a_read_waits_for_the_writes_that_came_before_it() {
     const TRIES: usize = 300;
-    at_once(vec![Kind::Basalt(1), Kind::Basalt(3)], |&kind| {
+    in_parallel(vec![Kind::Basalt(1), Kind::Basalt(3)], |&kind| {
         let empty = take_snapshot(Node::start(Kind::Basalt(1), &[]).port).expect("an empty snapshot");
         let replica = Node::start(kind, &[]);
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -2,7 +2,7 @@
 
 use crate::common::{Kind, Node, wait_until};
 use crate::support::fake::{Answer, FakePrimary, ID, SnapshotFraming, full_resync, take_snapshot};
-use crate::support::{at_once, wait_link_up, wait_synced};
+use crate::support::{in_parallel, wait_link_up, wait_synced};
 use std::sync::mpsc;
 
 const KEYS: i64 = 100;
@@ -42,7 +42,7 @@ fn resynchronising(directives: &[(&str, &str)], load_delay_us: &str, next: Answe
 /// The load takes long enough for two keep-alive lines, of which the second finds the connection reset.
 #[test]
 fn a_whole_snapshot_is_loaded_although_the_primary_has_died() {
-    at_once(vec!["disabled", "swapdb"], |load| {
+    in_parallel(vec!["disabled", "swapdb"], |load| {
         let bytes = full_resync(2 * OFFSET, SnapshotFraming::EofMark, &snapshot(), b"");
         let directives = [("repl-diskless-load", *load), ("replica-serve-stale-data", "no")];
         let (replica, _primary) = resynchronising(&directives, "30000", Answer { bytes, hang_up: true });
@@ -67,7 +67,7 @@ fn a_takeover_needs_the_acknowledged_offset() {
 
 #[test]
 fn after_a_damaged_load_the_offset_is_zero_and_the_files_stay() {
-    at_once(vec![("save", "3600 1"), ("appendonly", "yes")], |directive| {
+    in_parallel(vec![("save", "3600 1"), ("appendonly", "yes")], |directive| {
         let mut damaged = snapshot();
         *damaged.last_mut().expect("a checksum") ^= 1;
         let bytes = full_resync(2 * OFFSET, SnapshotFraming::Length, &damaged, b"");

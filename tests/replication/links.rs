@@ -7,7 +7,7 @@
 use crate::common::link::{Direction, Ending};
 use crate::common::node::Info;
 use crate::common::{Conn, Kind, Link, Node, Rng, seed, wait_until};
-use crate::support::{Load, Mix, at_once, wait_link_up, wait_synced};
+use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -87,7 +87,7 @@ struct Faulty<'a> {
 
 impl Faulty<'_> {
     /// Injects a fault and repairs it. The replica misses `bytes` of the stream in between.
-    fn suffer(&self, fault: Fault, bytes: i64) {
+    fn inject(&self, fault: Fault, bytes: i64) {
         let replica_notices = || wait_until("the replica sees it", || !self.replica.info().link_up());
         let primary_notices =
             || wait_until("the primary sees it", || self.primary.info().number("connected_slaves") == 0);
@@ -141,7 +141,7 @@ fn under_load(&(primary, replica, fault, backlog): &(Kind, Kind, Fault, Backlog)
     let watch = Watch::over(&replica);
     let before = primary.info();
     let missed = if backlog == Backlog::Reaches { 1000 } else { 200_000 };
-    Faulty { primary: &primary, replica: &replica, link: &link, load: &load }.suffer(fault, missed);
+    Faulty { primary: &primary, replica: &replica, link: &link, load: &load }.inject(fault, missed);
     wait_until("the replica has synced again", || {
         let now = primary.info();
         let more = |field: &str| now.number(field) > before.number(field);
@@ -167,7 +167,7 @@ fn a_broken_link_that_the_backlog_bridges() {
     let seed = seed();
     for (primary, replica) in PAIRS {
         let cases = FAULTS.map(|fault| (primary, replica, fault, Backlog::Reaches));
-        at_once(cases.to_vec(), |case| under_load(case, seed));
+        in_parallel(cases.to_vec(), |case| under_load(case, seed));
     }
 }
 
@@ -177,7 +177,7 @@ fn a_broken_link_that_was_away_for_too_long() {
     let faults = [Fault::Cut(Ending::Reset), Fault::Stall, Fault::PauseReplica];
     for (primary, replica) in PAIRS {
         let cases = faults.map(|fault| (primary, replica, fault, Backlog::TooSmall));
-        at_once(cases.to_vec(), |case| under_load(case, seed));
+        in_parallel(cases.to_vec(), |case| under_load(case, seed));
     }
 }
 
@@ -254,7 +254,7 @@ fn syncs_aborted_anywhere() {
         cases.push((primary, replica, "disabled", Direction::Down));
         cases.push((primary, replica, "swapdb", Direction::Up));
     }
-    at_once(cases, |case| aborted_syncs(case, seed));
+    in_parallel(cases, |case| aborted_syncs(case, seed));
 }
 
 /// A replica that does not read is dropped when its buffer is full, and the primary keeps serving.
@@ -287,7 +287,7 @@ fn overflow(&(primary, replica): &(Kind, Kind), seed: u64) {
 #[test]
 fn a_stalled_replica_overflows_its_buffer() {
     let seed = seed();
-    at_once(PAIRS.to_vec(), |pair| overflow(pair, seed));
+    in_parallel(PAIRS.to_vec(), |pair| overflow(pair, seed));
 }
 
 /// The snapshot waits for the second replica, and then serves both.
@@ -319,9 +319,9 @@ fn two_join(&(primary, replica): &(Kind, Kind), seed: u64) {
 }
 
 #[test]
-fn one_snapshot_serves_all_that_wait() {
+fn one_snapshot_serves_all_waiting_replicas() {
     let seed = seed();
-    at_once(PAIRS.to_vec(), |pair| two_join(pair, seed));
+    in_parallel(PAIRS.to_vec(), |pair| two_join(pair, seed));
 }
 
 /// The primary is killed while it sends a snapshot, and returns empty or not at all. The replica keeps retrying.
@@ -353,5 +353,5 @@ fn primary_ends_meanwhile(&(primary, replica): &(Kind, Kind), seed: u64) {
 #[test]
 fn a_primary_that_ends_in_the_middle_of_a_sync() {
     let seed = seed();
-    at_once(PAIRS.to_vec(), |pair| primary_ends_meanwhile(pair, seed));
+    in_parallel(PAIRS.to_vec(), |pair| primary_ends_meanwhile(pair, seed));
 }

@@ -3,7 +3,7 @@
 
 use crate::common::link::Ending;
 use crate::common::{Kind, Link, Node, seed, wait_until};
-use crate::support::{Load, Mix, at_once, wait_link_up, wait_synced};
+use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 
 #[derive(Debug)]
 struct Pair {
@@ -57,13 +57,13 @@ const BASALTS: [Kind; 3] = [Kind::Basalt(1), Kind::Basalt(2), Kind::Basalt(4)];
 #[test]
 fn basalt_to_redis() {
     let seed = seed();
-    at_once(pairs(&BASALTS, &[Kind::Redis], SOCKET), |pair| full_then_partial(pair, seed));
+    in_parallel(pairs(&BASALTS, &[Kind::Redis], SOCKET), |pair| full_then_partial(pair, seed));
 }
 
 #[test]
 fn redis_to_basalt() {
     let seed = seed();
-    at_once(pairs(&[Kind::Redis], &BASALTS, SOCKET), |pair| full_then_partial(pair, seed));
+    in_parallel(pairs(&[Kind::Redis], &BASALTS, SOCKET), |pair| full_then_partial(pair, seed));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn basalt_to_basalt() {
     let seed = seed();
     let mut cases = pairs(&BASALTS, &[Kind::Basalt(2)], SOCKET);
     cases.extend(pairs(&[Kind::Basalt(2)], &[Kind::Basalt(1), Kind::Basalt(4)], SOCKET));
-    at_once(cases, |pair| full_then_partial(pair, seed));
+    in_parallel(cases, |pair| full_then_partial(pair, seed));
 }
 
 /// Syncs through files, on each side that supports it.
@@ -80,7 +80,7 @@ fn by_way_of_the_disk() {
     let seed = seed();
     let mut cases = pairs(&[Kind::Basalt(2)], &[Kind::Redis, Kind::Basalt(2)], DISK);
     cases.extend(pairs(&[Kind::Redis], &[Kind::Basalt(2)], DISK));
-    at_once(cases, |pair| full_then_partial(pair, seed));
+    in_parallel(cases, |pair| full_then_partial(pair, seed));
 }
 
 /// Chains four nodes, alternating redis-server and Basalt. All must end up with the first node's data and offset.
@@ -115,5 +115,5 @@ fn a_chain_of_both() {
         vec![Kind::Redis, Kind::Basalt(2), Kind::Redis, Kind::Basalt(1)],
         vec![Kind::Basalt(4), Kind::Redis, Kind::Basalt(2), Kind::Basalt(1)],
     ];
-    at_once(chains, |kinds| chain(kinds, seed));
+    in_parallel(chains, |kinds| chain(kinds, seed));
 }

@@ -10,7 +10,7 @@ fn primary_and_replica() -> Option<(Node, Node)> {
     let (primary, replica) = (Node::start(Kind::Basalt(2), &[]), Node::start(Kind::Basalt(3), &[]));
     replica.replicate(primary.port);
     wait_synced(&primary, &[&replica]);
-    primary.server().is_basalt_or_say("expiry of set members").then_some((primary, replica))
+    primary.server().is_basalt_or_skip("expiry of set members").then_some((primary, replica))
 }
 
 fn add_many(conn: &mut Conn, key: &str, expiry: &str) {

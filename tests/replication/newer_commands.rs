@@ -69,7 +69,7 @@ const STREAMS: &str = r#"
 #[test]
 fn older_replicas_follow_newer_commands() {
     let primary = Node::start(Kind::Basalt(2), &[("stream-node-max-entries", "3")]);
-    if !primary.server().is_basalt_or_say("commands of Redis 8") {
+    if !primary.server().is_basalt_or_skip("commands of Redis 8") {
         return;
     }
     let replicas = [&Node::start(Kind::Redis, &[]), &Node::start(Kind::Basalt(3), &[])];
@@ -100,7 +100,7 @@ fn a_stream_dumped_by_redis_8_8_is_restored() {
         ff010100010000000101016701000101000000000000000100000000000000002d14a8aaa2010000010101632d14a8aa\
         a20100002d14a8aaa2010000010000000000000001000000000000000000406440640000000e006a694ba8af4667d1";
     let node = Node::start(Kind::Basalt(1), &[]);
-    if !node.server().is_basalt_or_say("RDB version 14") {
+    if !node.server().is_basalt_or_skip("RDB version 14") {
         return;
     }
     let bytes = (0..DUMP.len()).step_by(2).map(|at| u8::from_str_radix(&DUMP[at..at + 2], 16).expect("hexadecimal"));

@@ -1,9 +1,9 @@
 //! Basalt as a Sentinel, alone and in a quorum with Redis Sentinels, over nodes of both kinds.
 
-use crate::common::sentinels::{BOUND, NEVER_DOWN_MS, field, named, number};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS, field, primary_port, number};
 use crate::common::server::TempDir;
 use crate::common::{Conn, Kind, Launch, Node, Reply, Sentinels, Server, wait_until, wait_up_to};
-use crate::support::{at_once, wait_link_up};
+use crate::support::{in_parallel, wait_link_up};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -30,11 +30,11 @@ fn group(kinds: &[Kind], directives: &[(&str, &str)]) -> Vec<Node> {
 /// Waits until no failover is in progress, all Sentinels report the same primary, and all other nodes follow it and
 /// have saved that in their files.
 #[track_caller]
-fn wait_for_order(nodes: &[Node], sentinels: &Sentinels) {
-    wait_up_to(BOUND, "all follow the primary that is named, by their files as well", || {
-        let primary = named(&sentinels.0[0]);
+fn wait_for_convergence(nodes: &[Node], sentinels: &Sentinels) {
+    wait_up_to(FAILOVER_TIMEOUT, "all follow the primary that is named, by their files as well", || {
+        let primary = primary_port(&sentinels.0[0]);
         let line = format!("replicaof 127.0.0.1 {primary}");
-        let agrees = |sentinel| field(sentinel, "flags") == "master" && named(sentinel) == primary;
+        let agrees = |sentinel| field(sentinel, "flags") == "master" && primary_port(sentinel) == primary;
         sentinels.0.iter().all(agrees)
             && nodes.iter().all(|node| {
                 let says = |line: &str| node.config_file().lines().any(|has| has.starts_with(line));
@@ -70,7 +70,7 @@ fn guarded((sentinels, nodes, rounds): &([Kind; 3], [Kind; 3], [Round; 2])) {
     for (end, leader) in rounds {
         let leader = leader.map(|kind| sentinels.0.iter().position(|sentinel| sentinel.kind == kind).expect("is one"));
         let before: Vec<usize> = sentinels.0.iter().map(elections).collect();
-        let old = named(&sentinels.0[0]);
+        let old = primary_port(&sentinels.0[0]);
         let old = nodes.iter().position(|node| node.port == old).expect("one of the nodes");
         match end {
             End::Killed => nodes[old].kill(),
@@ -86,15 +86,15 @@ fn guarded((sentinels, nodes, rounds): &([Kind; 3], [Kind; 3], [Round; 2])) {
             }
         }
         let old_port = nodes[old].port;
-        wait_up_to(BOUND, "all name another primary", || {
-            sentinels.0.iter().all(|sentinel| named(sentinel) != old_port)
+        wait_up_to(FAILOVER_TIMEOUT, "all name another primary", || {
+            sentinels.0.iter().all(|sentinel| primary_port(sentinel) != old_port)
         });
         sentinels.set_down_after(NEVER_DOWN_MS);
         match end {
             End::Killed => nodes[old].restart(),
             End::Silent => nodes[old].resume(),
         }
-        wait_for_order(&nodes, &sentinels);
+        wait_for_convergence(&nodes, &sentinels);
         let led: Vec<usize> = (0..3).filter(|&index| elections(&sentinels.0[index]) > before[index]).collect();
         assert!(leader.map_or(!led.is_empty(), |leader| led == [leader]), "{led:?} have led, not {leader:?}");
     }
@@ -109,7 +109,7 @@ fn sentinels_of_both_kinds_lead_and_follow() {
         ([THEIRS, OWN, OWN], [NODE, THEIRS, NODE], [(Silent, None), (Killed, Some(THEIRS))]),
         ([OWN, OWN, OWN], [NODE, NODE, THEIRS], [(Killed, None), (Silent, None)]),
     ];
-    at_once(cases, guarded);
+    in_parallel(cases, guarded);
 }
 
 /// Writes keys to the primary that the Sentinel reports. Returns the acknowledged keys.
@@ -119,7 +119,7 @@ fn write(writer: usize, sentinel: &Node, nodes: &[Node], count: &AtomicUsize, st
         let conn = match conn {
             Some(conn) => conn,
             None => {
-                let primary = named(sentinel);
+                let primary = primary_port(sentinel);
                 conn.insert(nodes.iter().find(|node| node.port == primary).expect("one of the nodes").try_conn()?)
             }
         };
@@ -180,20 +180,20 @@ fn a_planned_failover_loses_nothing() {
         let writers: Vec<_> = (0..3).map(|writer| scope.spawn(move || write(writer))).collect();
         let wait_for_writes = || {
             let goal = count.load(Ordering::SeqCst) + 300;
-            wait_up_to(BOUND, "writes are acknowledged", || count.load(Ordering::SeqCst) >= goal);
+            wait_up_to(FAILOVER_TIMEOUT, "writes are acknowledged", || count.load(Ordering::SeqCst) >= goal);
         };
         for _ in 0..2 {
             wait_for_writes();
-            let old = named(&sentinels.0[0]);
+            let old = primary_port(&sentinels.0[0]);
             let primary = nodes.iter().find(|node| node.port == old).expect("one of the nodes");
-            wait_up_to(BOUND, "the primary can hand over to either replica", || {
+            wait_up_to(FAILOVER_TIMEOUT, "the primary can hand over to either replica", || {
                 let info = primary.info();
                 info.number("connected_slaves") == 2
                     && ["slave0", "slave1"].iter().all(|name| info.text(name).contains("state=online"))
             });
             sentinels.fail_over();
-            wait_up_to(BOUND, "all name another primary", || sentinels.0.iter().all(|sentinel| named(sentinel) != old));
-            let new = named(&sentinels.0[0]);
+            wait_up_to(FAILOVER_TIMEOUT, "all name another primary", || sentinels.0.iter().all(|sentinel| primary_port(sentinel) != old));
+            let new = primary_port(&sentinels.0[0]);
             let change = format!("group 127.0.0.1 {old} 127.0.0.1 {new}");
             assert_eq!(subscriber.read().expect("a message").items()[2].text(), change);
             let told = |file, line: String| {
@@ -203,13 +203,13 @@ fn a_planned_failover_loses_nothing() {
             let ends = format!("start 127.0.0.1 {old} 127.0.0.1 {new}");
             told(&reconfigured, format!("group leader {ends}"));
             told(&reconfigured, format!("group observer {ends}"));
-            wait_for_order(&nodes, &sentinels);
+            wait_for_convergence(&nodes, &sentinels);
         }
         wait_for_writes();
         drop(writing);
         writers.into_iter().flat_map(|writer| writer.join().expect("a writer does not panic")).collect()
     });
-    let primary = named(&sentinels.0[0]);
+    let primary = primary_port(&sentinels.0[0]);
     let primary = nodes.iter().find(|node| node.port == primary).expect("one of the nodes");
     let exists: Vec<&str> = std::iter::once("EXISTS").chain(kept.iter().map(String::as_str)).collect();
     assert_eq!(primary.conn().argv(&exists), Reply::Int(kept.len() as i64), "acknowledged writes are lost");
@@ -217,8 +217,8 @@ fn a_planned_failover_loses_nothing() {
 
 /// The replica is paused and lacks a write.
 #[test]
-fn a_planned_failover_that_cannot_finish_is_called_off() {
-    at_once(vec![OWN, THEIRS], |kind| {
+fn a_planned_failover_that_cannot_finish_is_cancelled() {
+    in_parallel(vec![OWN, THEIRS], |kind| {
         let nodes = group(&[*kind, *kind], &[]);
         let lines =
             format!("sentinel monitor group 127.0.0.1 {} 1\nsentinel failover-timeout group 2000", nodes[0].port);
@@ -230,7 +230,7 @@ fn a_planned_failover_that_cannot_finish_is_called_off() {
         nodes[1].pause();
         nodes[0].conn().ok("SET before 1");
         sentinel.fail_over();
-        wait_up_to(BOUND, "it is called off", || sentinel.0[0].log().contains("-failover-abort-slave-timeout"));
+        wait_up_to(FAILOVER_TIMEOUT, "it is called off", || sentinel.0[0].log().contains("-failover-abort-slave-timeout"));
         nodes[0].conn().ok("SET after 1");
         nodes[1].resume();
         wait_until("the replica still follows", || nodes[1].conn().cmd("EXISTS before after").int() == 2);
@@ -306,7 +306,7 @@ fn vote(sentinel: &mut Conn, node: &Node, epoch: u64, candidate: &str) -> String
 }
 
 /// Returns the state that a Sentinel must persist.
-fn memory(sentinel: &mut Conn) -> Vec<String> {
+fn persistent_state(sentinel: &mut Conn) -> Vec<String> {
     let primary = sentinel.cmd("SENTINEL MASTER group");
     let names = ["port", "config-epoch", "num-slaves", "num-other-sentinels", "quorum", "down-after-milliseconds"];
     let fields = names.iter().map(|name| primary.get(name).expect("a field").text());
@@ -315,12 +315,12 @@ fn memory(sentinel: &mut Conn) -> Vec<String> {
 
 /// Makes a Sentinel learn a replica, another Sentinel and new epochs, and cast a vote.
 fn teach(sentinel: &mut Conn, nodes: &[Node]) {
-    wait_until("it knows the replica", || memory(sentinel)[2] == "1");
+    wait_until("it knows the replica", || persistent_state(sentinel)[2] == "1");
     let hello = format!("127.0.0.1,1,{ID},5,group,127.0.0.1,{},4", nodes[0].port);
     sentinel.ok(&format!("PUBLISH __sentinel__:hello {hello}"));
     assert_eq!(vote(sentinel, &nodes[0], 7, ID), ID);
     assert_eq!(vote(sentinel, &nodes[0], 7, OTHER_ID), ID, "one vote in an epoch");
-    assert_eq!(memory(sentinel)[1..4], ["4", "1", "1"]);
+    assert_eq!(persistent_state(sentinel)[1..4], ["4", "1", "1"]);
 }
 
 /// Each kind of Sentinel can start from the file of the other kind after a kill.
@@ -331,13 +331,13 @@ fn files_serve_both_kinds() {
         format!("sentinel monitor group 127.0.0.1 {} 2\nsentinel down-after-milliseconds group 9000", nodes[0].port);
     let mut sentinel = Node::start_sentinel(OWN, &lines);
     teach(&mut sentinel.conn(), &nodes);
-    let known = memory(&mut sentinel.conn());
+    let known = persistent_state(&mut sentinel.conn());
     for kind in [OWN, THEIRS, OWN] {
         sentinel.kill();
         sentinel.kind = kind;
         sentinel.restart();
         let mut conn = sentinel.conn();
-        assert_eq!(memory(&mut conn), known, "{kind:?}");
+        assert_eq!(persistent_state(&mut conn), known, "{kind:?}");
         assert_ne!(vote(&mut conn, &nodes[0], 7, OTHER_ID), OTHER_ID, "{kind:?} has voted in this epoch");
         conn.ok("SENTINEL FLUSHCONFIG");
     }
@@ -356,10 +356,10 @@ fn a_state_file_remembers_what_the_configuration_cannot() {
     let with_state = format!("{text}sentinel state-file {}/state\n", dir.path().display());
     let first = sentinel().config_on_stdin(&with_state).start();
     teach(&mut first.conn(), &nodes);
-    let known = memory(&mut first.conn());
+    let known = persistent_state(&mut first.conn());
     drop(first);
     let second = sentinel().config_on_stdin(&with_state).start();
-    assert_eq!(memory(&mut second.conn()), known);
+    assert_eq!(persistent_state(&mut second.conn()), known);
     assert_ne!(vote(&mut second.conn(), &nodes[0], 7, OTHER_ID), OTHER_ID);
     drop(second);
 
@@ -372,7 +372,7 @@ fn a_state_file_remembers_what_the_configuration_cannot() {
 
 /// Directives from the command line and included files are saved into the file, and must not clash at the next start.
 #[test]
-fn a_command_line_that_names_a_group_serves_again() {
+fn a_command_line_that_names_a_group_works_after_a_restart() {
     let nodes = group(&[OWN, OWN], &[]);
     let [old, new] = [&nodes[0], &nodes[1]].map(|node| node.port.to_string());
     let launch = || {
@@ -389,8 +389,8 @@ fn a_command_line_that_names_a_group_serves_again() {
         let command = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {group}");
         server.conn().cmd(&command).items()[1].text()
     };
-    wait_up_to(BOUND, "a failover", || first.conn().cmd("SENTINEL FAILOVER group").text() == "OK");
-    wait_up_to(BOUND, "the new primary", || primary(&first, "group") == new);
+    wait_up_to(FAILOVER_TIMEOUT, "a failover", || first.conn().cmd("SENTINEL FAILOVER group").text() == "OK");
+    wait_up_to(FAILOVER_TIMEOUT, "the new primary", || primary(&first, "group") == new);
     drop(first);
     let second = launch().port(port).again(&dir, &dir.path().join("sentinel.conf")).start();
     assert_eq!(["group", "other"].map(|group| primary(&second, group)), [new, old]);

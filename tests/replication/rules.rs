@@ -3,7 +3,7 @@
 
 use crate::common::link::Ending;
 use crate::common::{Conn, Kind, Link, Node, Reply, line_field, seed, wait_until};
-use crate::support::{Load, Mix, at_once, wait_link_up, wait_synced};
+use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const PAIRS: [(Kind, Kind); 4] = [
@@ -33,7 +33,7 @@ fn join(primary: &Node, replicas: &[&Node]) {
 
 #[test]
 fn a_wrong_password() {
-    at_once(PAIRS.to_vec(), |&(primary, replica)| {
+    in_parallel(PAIRS.to_vec(), |&(primary, replica)| {
         let primary = Node::start(primary, &[]);
         let replica = Node::start(replica, &[("masterauth", "wrong")]);
         let mut conn = primary.conn();
@@ -62,7 +62,7 @@ fn a_wrong_password() {
 /// A shard's slot count is a power of two only if the shard count is.
 #[test]
 fn a_primary_of_any_number_of_shards() {
-    at_once(vec![3, 5, 6, 7], |&shards| {
+    in_parallel(vec![3, 5, 6, 7], |&shards| {
         let (primary, replica) = (Node::start(Kind::Basalt(shards), &[]), Node::start(Kind::Basalt(2), &[]));
         let mut conn = primary.conn();
         for n in 0..50 {
@@ -76,7 +76,7 @@ fn a_primary_of_any_number_of_shards() {
 
 #[test]
 fn a_replica_of_itself() {
-    at_once(vec![Kind::Basalt(2), Kind::Redis], |&kind| {
+    in_parallel(vec![Kind::Basalt(2), Kind::Redis], |&kind| {
         let mut node = Node::start(kind, &[]);
         let mut conn = node.conn();
         conn.ok("SET a 1");
@@ -95,7 +95,7 @@ fn a_replica_of_itself() {
 /// way no data is lost, and after one is promoted the other does a partial resync.
 #[test]
 fn a_cycle() {
-    at_once(PAIRS.to_vec(), |kinds| {
+    in_parallel(PAIRS.to_vec(), |kinds| {
         let (a, b) = pair(kinds, &[("repl-backlog-size", "10mb")]);
         a.conn().ok("SET k 1");
         wait_synced(&a, &[&b]);
@@ -119,7 +119,7 @@ fn a_cycle() {
 #[test]
 fn a_cycle_of_three() {
     let kinds = vec![[Kind::Basalt(2), Kind::Basalt(1), Kind::Basalt(4)], [Kind::Redis, Kind::Basalt(2), Kind::Redis]];
-    at_once(kinds, |kinds| {
+    in_parallel(kinds, |kinds| {
         let nodes = kinds.map(|kind| Node::start(kind, &[]));
         nodes[0].conn().ok("SET k 1");
         nodes[1].replicate(nodes[0].port);
@@ -135,13 +135,13 @@ fn a_cycle_of_three() {
 }
 
 #[test]
-fn wait_counts_those_that_have_it() {
+fn wait_counts_the_replicas_that_have_the_write() {
     let groups = vec![
         [Kind::Basalt(2), Kind::Basalt(2), Kind::Redis],
         [Kind::Basalt(4), Kind::Redis, Kind::Basalt(1)],
         [Kind::Redis, Kind::Basalt(2), Kind::Basalt(1)],
     ];
-    at_once(groups, |kinds| {
+    in_parallel(groups, |kinds| {
         let nodes = kinds.map(|kind| Node::start(kind, &[("repl-timeout", "60")]));
         let mut conn = nodes[0].conn();
         assert_eq!(conn.cmd("WAIT 0 0").int(), 0);
@@ -180,7 +180,7 @@ fn wait_counts_those_that_have_it() {
 /// Blocked clients are unblocked with an error when the node becomes a replica.
 #[test]
 fn a_new_role_unblocks() {
-    at_once(vec![Kind::Basalt(2), Kind::Redis], |&kind| {
+    in_parallel(vec![Kind::Basalt(2), Kind::Redis], |&kind| {
         let (primary, node) = (Node::start(Kind::Redis, &[]), Node::start(kind, &[]));
         let mut waiting = node.conn();
         waiting.ok("SET a 1");
@@ -207,7 +207,7 @@ fn enough_good_replicas_to_write() {
                 .cycle(),
         )
         .collect();
-    at_once(cases, |((primary, replica), (count, lag))| {
+    in_parallel(cases, |((primary, replica), (count, lag))| {
         let directives = [(*count, "1"), (*lag, "2"), ("repl-timeout", "60")];
         let (primary, replica) = (Node::start(*primary, &directives), Node::start(*replica, &[]));
         let mut conn = primary.conn();
@@ -239,7 +239,7 @@ fn enough_good_replicas_to_write() {
 
 #[test]
 fn a_replica_is_read_only() {
-    at_once(PAIRS.to_vec(), |kinds| {
+    in_parallel(PAIRS.to_vec(), |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         let mut conn = replica.conn();
         let refused = "READONLY You can't write against a read only replica.";
@@ -273,7 +273,7 @@ fn a_replica_is_read_only() {
 /// link.
 #[test]
 fn a_replica_that_takes_writes() {
-    at_once(PAIRS.to_vec(), |kinds| {
+    in_parallel(PAIRS.to_vec(), |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         replica.set("replica-read-only", "no");
         let mut conn = replica.conn();
@@ -347,7 +347,7 @@ fn stale_data_is_not_served() {
 
 #[test]
 fn a_role_outlives_a_restart_once_it_is_in_the_file() {
-    at_once(PAIRS.to_vec(), |&(primary, replica)| {
+    in_parallel(PAIRS.to_vec(), |&(primary, replica)| {
         let (primary, mut replica) = (Node::start(primary, &[]), Node::start(replica, &[]));
         join(&primary, &[&replica]);
         replica.conn().ok("CONFIG REWRITE");
@@ -372,8 +372,8 @@ fn a_role_outlives_a_restart_once_it_is_in_the_file() {
 
 /// An expired key is hidden from a replica's readers, but stays until the primary sends DEL.
 #[test]
-fn expiry_is_the_primary_s() {
-    at_once(PAIRS.to_vec(), |kinds| {
+fn the_primary_decides_expiry() {
+    in_parallel(PAIRS.to_vec(), |kinds| {
         let (primary, replica) = pair(kinds, &[("repl-timeout", "60")]);
         let (mut writer, mut reader) = (primary.conn(), replica.conn());
         writer.ok("SET stays 1");
@@ -416,8 +416,8 @@ fn expiry_is_the_primary_s() {
 /// Keys expire while databases are swapped. The replicated DEL must not hit the key of the same name in the other
 /// database.
 #[test]
-fn expiry_beside_swapdb() {
-    at_once(vec![(Kind::Basalt(4), Kind::Basalt(2)), (Kind::Basalt(2), Kind::Redis)], |kinds| {
+fn expiry_during_swapdb() {
+    in_parallel(vec![(Kind::Basalt(4), Kind::Basalt(2)), (Kind::Basalt(2), Kind::Redis)], |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         let mut writer = primary.conn();
         for round in 0..4 {
@@ -451,9 +451,9 @@ fn expiry_beside_swapdb() {
 /// A command that stores a result from other keys gives the same result on a replica, even if a source expires during a
 /// concurrent read.
 #[test]
-fn sources_that_expire_beside_readers() {
+fn sources_that_expire_during_reads() {
     const ROUNDS: usize = 200;
-    at_once(vec![(Kind::Basalt(4), Kind::Basalt(2)), (Kind::Basalt(2), Kind::Redis)], |kinds| {
+    in_parallel(vec![(Kind::Basalt(4), Kind::Basalt(2)), (Kind::Basalt(2), Kind::Redis)], |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         let send = |conn: &mut Conn, lines: &[String]| {
             let bytes = lines.iter().map(|line| crate::common::conn::encode(&line.split(' ').collect::<Vec<_>>()));
@@ -496,7 +496,7 @@ fn sources_that_expire_beside_readers() {
 /// A promoted replica removes the expired keys that it had kept.
 #[test]
 fn a_promoted_replica_expires_by_itself() {
-    at_once(vec![(Kind::Redis, Kind::Basalt(2)), (Kind::Basalt(2), Kind::Basalt(4))], |kinds| {
+    in_parallel(vec![(Kind::Redis, Kind::Basalt(2)), (Kind::Basalt(2), Kind::Basalt(4))], |kinds| {
         let (mut primary, replica) = pair(kinds, &[]);
         let mut writer = primary.conn();
         for i in 0..50 {
@@ -518,7 +518,7 @@ fn a_promoted_replica_expires_by_itself() {
 
 #[test]
 fn a_replica_does_not_evict() {
-    at_once(PAIRS.to_vec(), |&(primary, replica)| {
+    in_parallel(PAIRS.to_vec(), |&(primary, replica)| {
         let primary = Node::start(primary, &[]);
         let replica = Node::start(replica, &[("maxmemory", "12mb"), ("maxmemory-policy", "allkeys-lru")]);
         join(&primary, &[&replica]);
@@ -540,7 +540,7 @@ fn a_replica_does_not_evict() {
 /// Published messages reach the subscribers of every downstream replica.
 #[test]
 fn messages_go_to_replicas() {
-    at_once(PAIRS.to_vec(), |kinds| {
+    in_parallel(PAIRS.to_vec(), |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         let mut subscriber = replica.conn();
         subscriber.ok("SUBSCRIBE news");
@@ -558,7 +558,7 @@ fn messages_go_to_replicas() {
 fn blocks_are_whole_on_a_replica() {
     let kinds =
         vec![(Kind::Redis, Kind::Basalt(4)), (Kind::Basalt(4), Kind::Basalt(2)), (Kind::Basalt(4), Kind::Redis)];
-    at_once(kinds, |kinds| {
+    in_parallel(kinds, |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         let keys: Vec<String> = (0..8).map(|i| format!("key:{i}")).collect();
         let read = format!("MGET {}", keys.join(" "));
@@ -631,7 +631,7 @@ fn info_and_role_have_redis_s_shape() {
 
 #[test]
 fn a_replica_counts_the_commands_of_its_primary() {
-    at_once(vec![(Kind::Basalt(2), Kind::Redis), (Kind::Basalt(2), Kind::Basalt(2))], |kinds| {
+    in_parallel(vec![(Kind::Basalt(2), Kind::Redis), (Kind::Basalt(2), Kind::Basalt(2))], |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         let mut writer = primary.conn();
         for i in 0..10 {
@@ -650,7 +650,7 @@ fn a_replica_counts_the_commands_of_its_primary() {
 /// CLIENT LIST and CLIENT KILL cover both ends of a replication link.
 #[test]
 fn both_ends_are_clients() {
-    at_once(PAIRS.to_vec(), |kinds| {
+    in_parallel(PAIRS.to_vec(), |kinds| {
         let (primary, replica) = pair(kinds, &[]);
         let load = Load::start(primary.port, seed(), Mix::ALL);
         let line = |node: &Node, kind: &str| node.conn().cmd(&format!("CLIENT LIST TYPE {kind}")).text();

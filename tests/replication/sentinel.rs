@@ -4,9 +4,9 @@
 //! old primary returns as a replica, and the operator then requests another failover. The time from the kill to the
 //! first accepted write is printed for each kind of group, but not asserted.
 
-use crate::common::sentinels::{BOUND, NEVER_DOWN_MS};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS};
 use crate::common::{Conn, Kind, Node, Reply, Sentinels, seed, wait_until, wait_up_to};
-use crate::support::{Load, Mix, at_once, wait_link_up, wait_synced};
+use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 use std::time::Instant;
 
 /// Applied only while the primary is down, so that a live primary on a busy machine is not replaced.
@@ -22,7 +22,7 @@ fn first_write(nodes: &[&Node]) -> u16 {
                 return node.port;
             }
         }
-        assert!(start.elapsed() < BOUND, "no node takes writes");
+        assert!(start.elapsed() < FAILOVER_TIMEOUT, "no node takes writes");
         std::thread::sleep(std::time::Duration::from_millis(2));
     }
 }
@@ -47,7 +47,7 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
     sentinels.set_down_after(DOWN_AFTER_MS);
     // The third node's offset from the old primary. It stays unknown if the node switches before it is polled.
     let mut third_offset = None;
-    wait_up_to(BOUND, "a replica is promoted", || {
+    wait_up_to(FAILOVER_TIMEOUT, "a replica is promoted", || {
         let info = third.info();
         if !info.link_up() && info.number("master_port") == i64::from(first.port) {
             third_offset = Some(info.offset());
@@ -59,9 +59,9 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
     println!("{kinds:?}: writes are accepted again {:.2} s after the kill", took.as_secs_f64());
     assert_eq!(new, second.port, "the third one has priority 0");
     assert_eq!(second.info().text("master_replid2"), before, "promoted with the history that it had");
-    sentinels.wait_to_name(&second);
+    sentinels.wait_for_primary(&second);
     sentinels.set_down_after(NEVER_DOWN_MS);
-    wait_up_to(BOUND, "the third one follows", || {
+    wait_up_to(FAILOVER_TIMEOUT, "the third one follows", || {
         let info = third.info();
         info.link_up() && info.number("master_port") == i64::from(second.port)
     });
@@ -70,11 +70,11 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
     if third_offset.is_some_and(|offset| offset < promoted.number("second_repl_offset")) {
         assert_eq!(promoted.number("sync_full"), 0, "a partial resync is enough");
     }
-    load.turn_to(second.port);
+    load.set_port(second.port);
     load.wait_for(1000);
 
     first.restart();
-    wait_up_to(BOUND, "the old primary is made a replica", || {
+    wait_up_to(FAILOVER_TIMEOUT, "the old primary is made a replica", || {
         let info = first.info();
         info.link_up() && info.number("master_port") == i64::from(second.port)
     });
@@ -93,7 +93,7 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
 fn change_places(sentinels: &Sentinels, old: &Node, new: &Node, other: &Node, seed: u64) {
     sentinels.wait_for(old, &[new, other]);
     sentinels.fail_over();
-    wait_up_to(BOUND, "the roles are switched", || {
+    wait_up_to(FAILOVER_TIMEOUT, "the roles are switched", || {
         let follows = |node: &Node| {
             let info = node.info();
             info.link_up() && info.number("master_port") == i64::from(new.port)
@@ -115,5 +115,5 @@ fn a_killed_primary_is_replaced() {
         [Kind::Basalt(2), Kind::Redis, Kind::Basalt(1)],
         [Kind::Redis, Kind::Basalt(2), Kind::Redis],
     ];
-    at_once(groups, |kinds| watched(kinds, seed));
+    in_parallel(groups, |kinds| watched(kinds, seed));
 }

@@ -1,7 +1,7 @@
 //! A Sentinel under hostile input: from clients, in hello messages, and from servers that are not real nodes.
 
 use crate::common::conn::is_gone;
-use crate::common::sentinels::{BOUND, field, named, number};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, field, primary_port, number};
 use crate::common::server::TempDir;
 use crate::common::{Kind, Node, wait_until, wait_up_to};
 use std::fs;
@@ -17,7 +17,7 @@ const ID: &str = "00112233445566778899aabbccddeeff00112233";
 
 /// A Sentinel survives any input on its port or hello channel, and its file stays loadable.
 #[test]
-fn clients_that_mean_harm() {
+fn hostile_clients_do_no_damage() {
     let node = Node::start(OWN, &[]);
     let mut sentinel = Node::start_sentinel(OWN, &format!("sentinel monitor group 127.0.0.1 {} 1", node.port));
     let long = "x".repeat(1 << 20);
@@ -63,7 +63,7 @@ fn clients_that_mean_harm() {
         sentinel.conn().argv(&["PUBLISH", "__sentinel__:hello", hello]);
         sentinel.assert_healthy();
     }
-    assert_eq!((named(&sentinel), number(&sentinel, "num-other-sentinels")), (node.port, 0));
+    assert_eq!((primary_port(&sentinel), number(&sentinel, "num-other-sentinels")), (node.port, 0));
     sentinel.conn().ok("SENTINEL FLUSHCONFIG");
     sentinel.kill();
     sentinel.restart();
@@ -72,7 +72,7 @@ fn clients_that_mean_harm() {
 
 /// How a fake node treats a connection.
 #[derive(Clone, Copy, Debug)]
-enum Manner {
+enum Behaviour {
     Silent,
     HangsUp,
     /// Answers every request with this text.
@@ -82,7 +82,7 @@ enum Manner {
 }
 
 /// Starts a fake node that runs until the test process exits. Returns its port and a connection counter.
-fn pretend(manner: Manner) -> (u16, Arc<AtomicUsize>) {
+fn start_fake_node(manner: Behaviour) -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("a bound listener").port();
     let count = Arc::new(AtomicUsize::new(0));
@@ -97,14 +97,14 @@ fn pretend(manner: Manner) -> (u16, Arc<AtomicUsize>) {
     (port, connections)
 }
 
-fn serve(mut stream: TcpStream, manner: Manner) -> std::io::Result<()> {
+fn serve(mut stream: TcpStream, manner: Behaviour) -> std::io::Result<()> {
     let mut input = [0; 4096];
     while stream.read(&mut input)? > 0 {
         match manner {
-            Manner::Silent => {}
-            Manner::HangsUp => return Ok(()),
-            Manner::Says(text) => stream.write_all(text.as_bytes())?,
-            Manner::Endless => {
+            Behaviour::Silent => {}
+            Behaviour::HangsUp => return Ok(()),
+            Behaviour::Says(text) => stream.write_all(text.as_bytes())?,
+            Behaviour::Endless => {
                 stream.write_all(b"+")?;
                 loop {
                     stream.write_all(&[b'x'; 65536])?;
@@ -117,27 +117,27 @@ fn serve(mut stream: TcpStream, manner: Manner) -> std::io::Result<()> {
 
 /// Fake nodes are marked down, and harm neither the real node nor the Sentinel.
 #[test]
-fn nodes_that_are_none() {
+fn fake_nodes_are_marked_down() {
     const LIES: &str = "$94\r\nrole:master\r\nslave0:ip=1.1.1.1 1\x0b\"x,port=1,state=online\r\nslave1:ip=::1\"',port=1,state=online\r\n\r\n";
     let manners = [
-        Manner::Silent,
-        Manner::HangsUp,
-        Manner::Says("HTTP/1.1 400 Bad Request\r\n\r\n"),
-        Manner::Says("*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n"),
-        Manner::Says("*2\r\n$5\r\nhello\r\n:1\r\n"),
-        Manner::Says(LIES),
-        Manner::Endless,
+        Behaviour::Silent,
+        Behaviour::HangsUp,
+        Behaviour::Says("HTTP/1.1 400 Bad Request\r\n\r\n"),
+        Behaviour::Says("*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n"),
+        Behaviour::Says("*2\r\n$5\r\nhello\r\n:1\r\n"),
+        Behaviour::Says(LIES),
+        Behaviour::Endless,
     ];
     let node = Node::start(OWN, &[]);
     let mut lines = format!("sentinel monitor group 127.0.0.1 {} 1\n", node.port);
-    let pretended = manners.map(pretend);
+    let pretended = manners.map(start_fake_node);
     for (number, (port, _)) in pretended.iter().enumerate() {
         lines += &format!("sentinel monitor none-{number} 127.0.0.1 {port} 1\n");
         lines += &format!("sentinel down-after-milliseconds none-{number} 1000\n");
     }
     let started = Instant::now();
     let mut sentinel = Node::start_sentinel(OWN, &lines);
-    wait_up_to(BOUND, "they are down", || {
+    wait_up_to(FAILOVER_TIMEOUT, "they are down", || {
         let all = sentinel.conn().cmd("SENTINEL MASTERS").items();
         let is_down = |primary: &&crate::common::Reply| primary.get("flags").expect("flags").text().contains("s_down");
         all.iter().filter(is_down).count() == manners.len()

@@ -1,8 +1,8 @@
 //! Failovers by Basalt's Sentinel in which a node with less data must not win.
 
-use crate::common::sentinels::{BOUND, field, named};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, field, primary_port};
 use crate::common::{Kind, Link, Node, Reply, Sentinels, wait_until, wait_up_to};
-use crate::support::{at_once, wait_link_up};
+use crate::support::{in_parallel, wait_link_up};
 
 const OWN: Kind = Kind::Basalt(1);
 
@@ -30,7 +30,7 @@ impl Pair {
     fn watch(&self, lines: &str) -> Sentinels {
         let monitor = format!("sentinel monitor group 127.0.0.1 {} 1\n{lines}", self.primary.port);
         let sentinel = Node::start_sentinel(OWN, &monitor);
-        wait_up_to(BOUND, "the Sentinel sees the replica", || {
+        wait_up_to(FAILOVER_TIMEOUT, "the Sentinel sees the replica", || {
             let replicas = sentinel.conn().cmd("SENTINEL REPLICAS group").items();
             replicas.iter().any(|replica| replica.get("master-link-status").is_some_and(|status| status.text() == "ok"))
         });
@@ -47,19 +47,19 @@ fn denying() -> Vec<(Kind, &'static str)> {
 
 #[test]
 fn a_primary_that_denies_failover_is_replaced_when_the_replica_has_caught_up() {
-    at_once(denying(), |(kind, rule)| {
+    in_parallel(denying(), |(kind, rule)| {
         let pair = Pair::start(*kind);
         let sentinel = pair.watch("");
         pair.primary.conn().ok(&format!("ACL SETUSER default {rule}"));
         pair.link.stall(true);
         pair.primary.conn().ok("SET last 1");
         // Retry, because the leader gives up after a few seconds, which a busy machine may exceed.
-        wait_up_to(BOUND, "the replica takes over", || {
+        wait_up_to(FAILOVER_TIMEOUT, "the replica takes over", || {
             sentinel.0[0].conn().cmd("SENTINEL FAILOVER group");
             if sentinel.0[0].log().contains("does not hand over by itself") {
                 pair.link.stall(false);
             }
-            named(&sentinel.0[0]) == pair.replica.port && {
+            primary_port(&sentinel.0[0]) == pair.replica.port && {
                 assert_eq!(pair.replica.conn().cmd("EXISTS first last").int(), 2, "{kind:?} {rule}");
                 true
             }
@@ -69,7 +69,7 @@ fn a_primary_that_denies_failover_is_replaced_when_the_replica_has_caught_up() {
 
 #[test]
 fn a_replica_that_stays_behind_is_promoted_only_by_force() {
-    at_once(denying(), |(kind, rule)| {
+    in_parallel(denying(), |(kind, rule)| {
         let pair = Pair::start(*kind);
         let sentinel = pair.watch("sentinel failover-timeout group 600");
         let sentinel_log = || sentinel.0[0].log();
@@ -77,7 +77,7 @@ fn a_replica_that_stays_behind_is_promoted_only_by_force() {
         pair.link.stall(true);
         pair.primary.conn().ok("SET last 1");
         sentinel.fail_over();
-        wait_up_to(BOUND, "it ends", || {
+        wait_up_to(FAILOVER_TIMEOUT, "it ends", || {
             ["-failover-abort", "+promoted"].iter().any(|end| sentinel_log().contains(end))
         });
         assert!(pair.replica.info().is_replica(), "{kind:?} {rule}");
@@ -87,7 +87,7 @@ fn a_replica_that_stays_behind_is_promoted_only_by_force() {
 
         sentinel.0[0].conn().ok("SENTINEL SET group failover-timeout 60000");
         sentinel.0[0].conn().ok("SENTINEL FAILOVER group FORCE");
-        sentinel.wait_to_name(&pair.replica);
+        sentinel.wait_for_primary(&pair.replica);
     });
 }
 
@@ -108,20 +108,20 @@ fn a_primary_that_holds_writes_back_is_not_down() {
     wait_until("it has a name", || connection().is_some());
     let first = connection();
     primary.conn().ok("CLIENT PAUSE 600000 WRITE");
-    wait_up_to(BOUND, "it reconnects", || connection().is_some_and(|id| Some(id) != first));
+    wait_up_to(FAILOVER_TIMEOUT, "it reconnects", || connection().is_some_and(|id| Some(id) != first));
     assert!(!sentinel.log().contains("+sdown"), "{}", sentinel.log());
 }
 
 #[test]
 fn a_primary_that_restarts_empty_is_replaced() {
-    at_once(vec![OWN, Kind::Redis], |kind| {
+    in_parallel(vec![OWN, Kind::Redis], |kind| {
         let mut pair = Pair::start(*kind);
         let sentinel = pair.watch("");
         // Simulates the delay before a full sync.
         pair.link.refuse(true);
         pair.primary.kill();
         pair.primary.restart();
-        sentinel.wait_to_name(&pair.replica);
+        sentinel.wait_for_primary(&pair.replica);
         wait_until("the old primary has the key again", || {
             let mut conn = pair.primary.conn();
             conn.send(&["EXISTS", "first"]).and_then(|()| conn.read()).is_ok_and(|reply| reply == Reply::Int(1))
@@ -140,7 +140,7 @@ fn a_primary_takes_its_role_back_when_the_target_of_its_failover_is_gone() {
     conn.ok("SET before 1");
     conn.ok(&format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 50 FORCE", target.port));
     target.kill();
-    wait_up_to(BOUND, "it has given up", || primary.info().text("master_failover_state") == "no-failover");
+    wait_up_to(FAILOVER_TIMEOUT, "it has given up", || primary.info().text("master_failover_state") == "no-failover");
     conn.ok("SET after 1");
     assert_eq!(conn.cmd("EXISTS before after").int(), 2);
 }

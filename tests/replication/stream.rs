@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A fake replica that has received its snapshot and reads the stream.
 struct Listener {
@@ -21,7 +21,7 @@ struct Listener {
 impl Listener {
     fn join(port: u16) -> Listener {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout");
         // Without capabilities, the snapshot is length-prefixed and the stream follows immediately.
         stream.write_all(&encode(&["PSYNC", "?", "-1"])).expect("sending");
         let length = loop {
@@ -36,7 +36,7 @@ impl Listener {
     }
 
     /// Publishes a marker and returns the stream up to it, without pings. Each command is prefixed with its database.
-    fn so_far(&mut self, client: &mut Conn) -> Vec<String> {
+    fn read_to_marker(&mut self, client: &mut Conn) -> Vec<String> {
         self.marks += 1;
         let mark = format!("mark:{}", self.marks);
         assert!(!client.argv(&["PUBLISH", &mark, ""]).is_error());
@@ -164,7 +164,7 @@ fn run(line: &str, client: &mut Conn, replica: &mut Listener) -> Vec<String> {
             None => drop(client.cmd(command)),
         }
     }
-    replica.so_far(client)
+    replica.read_to_marker(client)
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn the_stream_is_that_of_redis() {
 /// A block is propagated at its end. If the expiry of a key that it wrote were propagated first, the replica would keep
 /// the key.
 #[test]
-fn what_a_block_has_written_expires_behind_it() {
+fn expiry_of_a_key_written_in_a_block_is_propagated_after_it() {
     for shards in [1, 2] {
         let node = Node::start(Kind::Basalt(shards), &[("enable-debug-command", "yes")]);
         let (mut client, mut replica) = (node.conn(), Listener::join(node.port));
@@ -208,7 +208,7 @@ fn what_a_block_has_written_expires_behind_it() {
 
 /// RESTORE is tested separately because its payload is binary.
 #[test]
-fn a_restored_key_comes_with_its_moment() {
+fn a_restored_key_is_propagated_with_an_absolute_expiry() {
     let sent = [Kind::Redis, Kind::Basalt(2)].map(|kind| {
         let node = Node::start(kind, &[]);
         let (mut client, mut replica) = (node.conn(), Listener::join(node.port));
@@ -224,7 +224,7 @@ fn a_restored_key_comes_with_its_moment() {
             words.extend(options.iter().map(|option| option.as_bytes()));
             assert_eq!(client.argv(&words).text(), "OK");
         }
-        replica.so_far(&mut client)
+        replica.read_to_marker(&mut client)
     });
     assert_eq!(sent[0], sent[1]);
     assert_eq!(sent[0].len(), 5, "{sent:?}");
@@ -248,7 +248,7 @@ fn sloppy_requests_are_passed_on_clean() {
             assert_eq!(client.read().expect("a reply").text(), "OK");
         }
         assert_eq!(
-            replica.so_far(&mut client),
+            replica.read_to_marker(&mut client),
             ["0: SET a 1", "0: SET a 2", "0: SET a 3", "0: SET {a}b 4"],
             "{kind:?}"
         );

@@ -32,7 +32,7 @@ fn newest_entry(admin: &mut Conn, fields: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_change_holds_on_every_core_when_it_is_answered() {
+fn a_change_holds_on_every_shard_when_it_is_answered() {
     let (server, mut admin) = node("+@all &*");
     let mut conns: Vec<_> = (0..SHARDS).map(|_| log_in(&server)).collect();
     for _ in 0..50 {
@@ -60,7 +60,7 @@ fn simultaneous_changes_all_count() {
 }
 
 #[test]
-fn scripts_are_checked_on_whichever_core_they_run() {
+fn scripts_are_checked_on_every_shard() {
     let (server, mut admin) = node("+@all ~a*");
     let (mut conn, keys) = (log_in(&server), key_on_each_shard("a"));
     for (n, key) in keys.iter().enumerate() {
@@ -234,7 +234,7 @@ fn a_file_is_loaded_as_a_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_replica_logs_in_as_a_user_and_goes_with_it() {
+fn a_replica_logs_in_as_a_user_and_is_dropped_with_it() {
     let (primary, mut admin) = node("+psync +replconf +ping");
     admin.ok("CONFIG SET repl-diskless-sync-delay 0");
     admin.ok("ACL SETUSER default off");

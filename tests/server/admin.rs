@@ -80,7 +80,7 @@ fn by_traffic(conn: &mut Conn) -> Vec<String> {
 }
 
 #[test]
-fn hot_keys_add_up_over_the_cores() {
+fn hot_keys_add_up_over_the_shards() {
     let server = node(&[]);
     let (mut conn, mut other) = (server.conn(), server.conn());
     assert!(conn.cmd("HOTKEYS GET").is_nil() && conn.cmd("HOTKEYS STOP").is_nil());

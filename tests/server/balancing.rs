@@ -25,7 +25,7 @@ fn wait_for_active(conn: &mut Conn, active: usize) {
 }
 
 #[test]
-fn cores_are_taken_into_service_and_out_of_it() {
+fn shards_are_activated_and_deactivated() {
     let server = start(&[]);
     let mut conn = server.conn();
     assert!(!serves(&mut conn, 1));
@@ -43,7 +43,7 @@ fn cores_are_taken_into_service_and_out_of_it() {
 }
 
 #[test]
-fn a_core_that_is_given_back_costs_no_tracked_keys() {
+fn deactivating_a_shard_loses_no_tracked_keys() {
     let server = start(&["--shards-active", "2", "--shards-balance", "no", "--tracking-table-max-keys", "4000"]);
     let (mut conn, mut reader) = (server.conn(), server.conn());
     conn.ok("DEBUG POPULATE 400000");
@@ -82,7 +82,7 @@ fn a_huge_slot_moves_only_on_demand() {
 }
 
 #[test]
-fn a_slot_with_slow_commands_gets_the_second_core_to_itself() {
+fn a_slot_with_slow_commands_gets_the_second_shard_to_itself() {
     let server = start(&["--shards", "2"]);
     let (mut heavy, mut light) = (server.conn(), server.conn());
     heavy.ok("SETRANGE a 20000000 x");
@@ -107,7 +107,7 @@ fn a_slot_with_slow_commands_gets_the_second_core_to_itself() {
 }
 
 #[test]
-fn a_pause_puts_a_demanded_move_off() {
+fn a_pause_postpones_a_requested_move() {
     let server = start(&[]);
     let mut conn = server.conn();
     conn.ok("CLIENT PAUSE 600000 WRITE");

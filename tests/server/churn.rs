@@ -35,7 +35,7 @@ fn keys(rng: &mut Rng, count: usize) -> String {
 }
 
 impl Churn {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.over.load(Ordering::Relaxed)
     }
 
@@ -125,7 +125,7 @@ const KINDS: [Kind; 11] = [
         let mut conn = churn.open();
         let _ = conn.send([["MONITOR"].as_slice(), &["PSUBSCRIBE", "*"]][rng.below(2)]);
         let until = Instant::now() + Duration::from_millis(300);
-        while churn.goes_on() && Instant::now() < until {
+        while churn.is_running() && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(20));
         }
     },
@@ -191,7 +191,7 @@ fn run(churn: &Churn, seconds: u64) {
         for (number, kind) in KINDS.iter().enumerate() {
             scope.spawn(move || {
                 let mut rng = Rng::new(churn.seed + number as u64);
-                while churn.goes_on() {
+                while churn.is_running() {
                     kind(churn, &mut rng);
                     // Without a pause, clients that read no replies could connect faster than any node serves them, up
                     // to `maxclients`.
@@ -209,7 +209,7 @@ fn descriptors(server: &Server) -> usize {
 }
 
 /// Returns the sum of an INFO field over all shards.
-fn of_shards(conn: &mut Conn, field: &str) -> u64 {
+fn sum_over_shards(conn: &mut Conn, field: &str) -> u64 {
     let info = conn.ok("INFO shards").text();
     let values = info.split([',', '\n', ':']).filter_map(|pair| pair.trim().strip_prefix(field)?.strip_prefix('='));
     values.map(|value| value.parse::<u64>().expect(field)).sum()
@@ -225,7 +225,7 @@ fn info(conn: &mut Conn, field: &str) -> u64 {
 fn after_churn_the_node_is_at_rest() {
     let seconds = std::env::var("BASALT_CHURN_SECONDS").map_or(8, |seconds| seconds.parse().expect("a number"));
     let mut server = Server::basalt(&["--shards", "4"]);
-    if !server.is_basalt_or_say("a shard's locked keys") {
+    if !server.is_basalt_or_skip("a shard's locked keys") {
         return;
     }
     let descriptors_before = descriptors(&server);
@@ -249,7 +249,7 @@ fn after_churn_the_node_is_at_rest() {
     wait_until("all clients are gone", || info(&mut conn, "connected_clients") == 1);
     wait_until("no client waits", || info(&mut conn, "blocked_clients") == 0);
     for figure in ["locks", "watched_keys"] {
-        wait_until(figure, || of_shards(&mut conn, figure) == 0);
+        wait_until(figure, || sum_over_shards(&mut conn, figure) == 0);
     }
     // Allow for this test's own connection.
     wait_until("descriptors are closed", || descriptors(&server) <= descriptors_before + 1);

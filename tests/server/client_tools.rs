@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 /// Timeout for one run of a tool.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Output {
     stdout: String,
@@ -37,9 +37,9 @@ fn run(command: &mut Command, input: &str) -> Output {
         // The tool may end without having read all of it.
         let _ = stdin.write_all(input.as_bytes());
     });
-    let killer = Killer::after(PATIENCE, &child);
+    let killer = Killer::after(TOOL_TIMEOUT, &child);
     let out = child.wait_with_output().unwrap();
-    assert!(!killer.fired(), "{command:?} did not end within {PATIENCE:?}");
+    assert!(!killer.fired(), "{command:?} did not end within {TOOL_TIMEOUT:?}");
     feeding.join().unwrap();
     Output {
         stdout: String::from_utf8_lossy(&out.stdout).into_owned(),
@@ -78,7 +78,7 @@ impl Killer {
 }
 
 #[track_caller]
-fn run_well(command: &mut Command, input: &str) -> String {
+fn run_ok(command: &mut Command, input: &str) -> String {
     let out = run(command, input);
     assert!(out.success && out.stderr.is_empty(), "{command:?}\nstdout: {}\nstderr: {}", out.stdout, out.stderr);
     out.stdout
@@ -97,12 +97,12 @@ fn server() -> Server {
 #[test]
 fn commands_given_as_arguments() {
     let server = server();
-    assert_eq!(run_well(cli(&server).args(["GET", "key:0"]), ""), "v\n");
-    assert_eq!(run_well(cli(&server).args(["--no-raw", "GET", "none"]), ""), "(nil)\n");
-    assert_eq!(run_well(cli(&server).args(["-x", "SET", "from:stdin"]), "piped value"), "OK\n");
-    assert_eq!(run_well(cli(&server).args(["GET", "from:stdin"]), ""), "piped value\n");
-    assert_eq!(run_well(cli(&server).args(["-n", "3", "DBSIZE"]), ""), "0\n");
-    assert_eq!(run_well(cli(&server).args(["-r", "3", "INCR", "counter"]), ""), "1\n2\n3\n");
+    assert_eq!(run_ok(cli(&server).args(["GET", "key:0"]), ""), "v\n");
+    assert_eq!(run_ok(cli(&server).args(["--no-raw", "GET", "none"]), ""), "(nil)\n");
+    assert_eq!(run_ok(cli(&server).args(["-x", "SET", "from:stdin"]), "piped value"), "OK\n");
+    assert_eq!(run_ok(cli(&server).args(["GET", "from:stdin"]), ""), "piped value\n");
+    assert_eq!(run_ok(cli(&server).args(["-n", "3", "DBSIZE"]), ""), "0\n");
+    assert_eq!(run_ok(cli(&server).args(["-r", "3", "INCR", "counter"]), ""), "1\n2\n3\n");
     let refused = run(cli(&server).args(["-e", "INCR", "key:0"]), "");
     assert!(!refused.success, "-e turns an error reply into a failure");
     assert!(
@@ -114,19 +114,19 @@ fn commands_given_as_arguments() {
 #[test]
 fn resp3() {
     let server = server();
-    let config = run_well(cli(&server).args(["-3", "--no-raw", "CONFIG", "GET", "maxmemory"]), "");
+    let config = run_ok(cli(&server).args(["-3", "--no-raw", "CONFIG", "GET", "maxmemory"]), "");
     assert_eq!(config, "1# \"maxmemory\" => \"0\"\n");
-    assert_eq!(run_well(cli(&server).args(["-3", "--no-raw", "GET", "none"]), ""), "(nil)\n");
-    assert!(run_well(cli(&server).args(["-3", "INFO", "server"]), "").contains("redis_version:"));
+    assert_eq!(run_ok(cli(&server).args(["-3", "--no-raw", "GET", "none"]), ""), "(nil)\n");
+    assert!(run_ok(cli(&server).args(["-3", "INFO", "server"]), "").contains("redis_version:"));
 }
 
 #[test]
 fn commands_on_standard_input() {
     let server = server();
-    let said = run_well(&mut cli(&server), "SET from:repl \"a b\"\nGET from:repl\nSELECT 2\nDBSIZE\nQUIT\n");
+    let said = run_ok(&mut cli(&server), "SET from:repl \"a b\"\nGET from:repl\nSELECT 2\nDBSIZE\nQUIT\n");
     let lines: Vec<&str> = said.lines().collect();
     assert_eq!(lines, ["OK", "a b", "OK", "0"]);
-    let help = run_well(&mut cli(&server), "help get\nhelp setrange\n");
+    let help = run_ok(&mut cli(&server), "help get\nhelp setrange\n");
     for expected in ["GET", "key", "summary", "since", "group", "SETRANGE", "key offset value"] {
         assert!(help.contains(expected), "no {expected:?} in the help from COMMAND DOCS:\n{help}");
     }
@@ -139,7 +139,7 @@ fn mass_insertion_through_a_pipe() {
     for i in 0..5000 {
         crate::common::conn::encode_into(&mut requests, &["SET", &format!("piped:{i}"), "value"]);
     }
-    let out = run_well(cli(&server).arg("--pipe"), std::str::from_utf8(&requests).unwrap());
+    let out = run_ok(cli(&server).arg("--pipe"), std::str::from_utf8(&requests).unwrap());
     assert!(out.contains("errors: 0, replies: 5000"), "{out}");
 }
 
@@ -193,15 +193,15 @@ fn hints_on_a_terminal() {
 #[test]
 fn scan_and_its_reports() {
     let server = server();
-    let scanned = run_well(cli(&server).args(["--scan", "--pattern", "key:1*"]), "");
+    let scanned = run_ok(cli(&server).args(["--scan", "--pattern", "key:1*"]), "");
     let mut keys: Vec<&str> = scanned.lines().collect();
     keys.sort_unstable();
     keys.dedup();
     assert_eq!(keys.len(), 111);
-    let report = run_well(cli(&server).arg("--bigkeys"), "");
+    let report = run_ok(cli(&server).arg("--bigkeys"), "");
     assert!(report.contains("Sampled 1001 keys in the keyspace!"), "{report}");
     assert!(report.contains("Biggest string found '\"the:largest\"' has 50000 bytes"), "{report}");
-    let report = run_well(cli(&server).arg("--memkeys"), "");
+    let report = run_ok(cli(&server).arg("--memkeys"), "");
     assert!(report.contains("Sampled 1001 keys in the keyspace!"), "{report}");
     assert!(report.contains("Biggest string found '\"the:largest\"' has"), "{report}");
 }
@@ -214,19 +214,19 @@ fn hot_keys_under_an_lfu_policy() {
     for _ in 0..2000 {
         conn.ok("GET key:77");
     }
-    let report = run_well(cli(&server).arg("--hotkeys"), "");
+    let report = run_ok(cli(&server).arg("--hotkeys"), "");
     assert!(report.contains("hot key found with counter") && report.contains("key:77"), "{report}");
 }
 
 #[test]
 fn latency_and_statistics() {
     let server = server();
-    let latency = run_well(cli(&server).args(["--latency", "-i", "1", "--raw"]), "");
+    let latency = run_ok(cli(&server).args(["--latency", "-i", "1", "--raw"]), "");
     let numbers: Vec<f64> = latency.split_whitespace().map(|n| n.parse().unwrap()).collect();
     assert!(numbers.len() == 4 && numbers[3] > 10.0, "minimum, maximum, average, samples: {latency}");
 
     let mut child = cli(&server).args(["--stat", "-i", "0.05"]).stdout(Stdio::piped()).spawn().unwrap();
-    let killer = Killer::after(PATIENCE, &child);
+    let killer = Killer::after(TOOL_TIMEOUT, &child);
     let lines: Vec<String> = BufReader::new(child.stdout.take().unwrap()).lines().take(5).map(Result::unwrap).collect();
     child.kill().unwrap();
     assert!(!killer.fired());
@@ -239,7 +239,7 @@ fn latency_and_statistics() {
 fn monitor_shows_what_others_do() {
     let server = server();
     let mut child = cli(&server).arg("MONITOR").stdout(Stdio::piped()).spawn().unwrap();
-    let killer = Killer::after(PATIENCE, &child);
+    let killer = Killer::after(TOOL_TIMEOUT, &child);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "OK");
     let mut conn = server.conn();
@@ -280,7 +280,7 @@ fn monitor_shows_what_others_do() {
 fn a_replica_that_shows_what_is_written() {
     let server = Server::basalt(&["--shards", "2", "--repl-diskless-sync-delay", "0"]);
     let mut child = cli(&server).arg("--replica").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let killer = Killer::after(PATIENCE, &child);
+    let killer = Killer::after(TOOL_TIMEOUT, &child);
     let mut conn = server.conn();
     wait_until("it is in the stream", || conn.cmd("INFO replication").text().contains("state=online"));
     conn.ok("SET seen v");
@@ -306,7 +306,7 @@ fn redis_benchmark() {
             let mut command = Command::new("redis-benchmark");
             command.args(["-p", &server.port.to_string(), "-n", "4000", "-c", "50", "--csv"]);
             command.args(["-t", "ping_inline,ping_mbulk,set,get,incr,mset"]).args(&options);
-            let report = run_well(&mut command, "");
+            let report = run_ok(&mut command, "");
             for test in TESTS {
                 let line = report.lines().find(|l| l.starts_with(&format!("\"{test}\",")));
                 let rate = line.and_then(|l| l.split("\",\"").nth(1)).and_then(|n| n.parse::<f64>().ok());

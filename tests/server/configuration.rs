@@ -12,14 +12,14 @@ use std::thread;
 const SHARDS: u16 = 3;
 
 /// Starts a node with a separate port for each shard.
-fn with_core_ports(launch: Launch, port: u16) -> Server {
+fn with_shard_ports(launch: Launch, port: u16) -> Server {
     let base = (port + 1).to_string();
     let shards = SHARDS.to_string();
     launch.port(port).args(&["--shards", &shards, "--core-endpoints", "yes", "--core-port-base", &base]).start()
 }
 
 /// Opens one connection to each shard.
-fn to_cores(server: &Server) -> Vec<Conn> {
+fn connect_to_each_shard(server: &Server) -> Vec<Conn> {
     (1..=SHARDS).map(|shard| Conn::open(server.port + shard)).collect()
 }
 
@@ -30,7 +30,7 @@ fn view(conn: &mut Conn) -> Vec<String> {
 
 #[track_caller]
 fn assert_one_view(server: &Server) {
-    let views: Vec<_> = to_cores(server).iter_mut().map(view).collect();
+    let views: Vec<_> = connect_to_each_shard(server).iter_mut().map(view).collect();
     for other in &views[1..] {
         let differing: Vec<_> = views[0].iter().zip(other).filter(|(one, other)| one != other).collect();
         assert!(differing.is_empty(), "cores differ: {differing:?}");
@@ -50,8 +50,8 @@ fn several_clients_change_and_rewrite_at_once() {
          include {dir}/more.conf\nrename-command FLUSHALL \"\"\n# and more of them\ntimeout 0\n";
     let port = free_port();
     let launch = Launch::basalt().bare().port(port).config("node.conf", OPERATORS).config("more.conf", "hz 20\n");
-    let server = with_core_ports(launch, port);
-    if !server.is_basalt_or_say("a port for each shard") {
+    let server = with_shard_ports(launch, port);
+    if !server.is_basalt_or_skip("a port for each shard") {
         return;
     }
     let before = files(server.dir());
@@ -66,7 +66,7 @@ fn several_clients_change_and_rewrite_at_once() {
     thread::scope(|scope| {
         for (number, name) in names.iter().enumerate() {
             let (mut own, mut other) = {
-                let mut conns = to_cores(&server);
+                let mut conns = connect_to_each_shard(&server);
                 let other = conns.remove((number + 1) % 3);
                 (conns.remove(0), other)
             };
@@ -117,20 +117,20 @@ fn a_rewrite_that_fails_leaves_the_old_file() {
 fn a_change_of_role_and_other_changes_at_once() {
     const ROUNDS: usize = 40;
     /// Bounds the other changes, in case the test fails before it stops them.
-    const MOST: usize = 100_000;
-    let server = with_core_ports(Launch::basalt(), free_port());
-    if !server.is_basalt_or_say("a port for each shard") {
+    const MAX_ITERATIONS: usize = 100_000;
+    let server = with_shard_ports(Launch::basalt(), free_port());
+    if !server.is_basalt_or_skip("a port for each shard") {
         return;
     }
     let nobody = free_port();
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
-        let mut conns = to_cores(&server);
+        let mut conns = connect_to_each_shard(&server);
         let mut operator = conns.remove(0);
         for (mut other, name) in conns.into_iter().zip(["slowlog-max-len", "hz"]) {
             let done = &done;
             scope.spawn(move || {
-                for value in (1..=100).cycle().take(MOST).take_while(|_| !done.load(Ordering::Relaxed)) {
+                for value in (1..=100).cycle().take(MAX_ITERATIONS).take_while(|_| !done.load(Ordering::Relaxed)) {
                     other.ok(&format!("CONFIG SET {name} {value}"));
                     assert_eq!(config(&mut other, name), value.to_string());
                 }
@@ -150,20 +150,20 @@ fn a_change_of_role_and_other_changes_at_once() {
 #[test]
 fn two_clients_move_the_node_at_once() {
     const ROUNDS: usize = 15;
-    let server = with_core_ports(Launch::basalt(), free_port());
-    if !server.is_basalt_or_say("a port for each shard") {
+    let server = with_shard_ports(Launch::basalt(), free_port());
+    if !server.is_basalt_or_skip("a port for each shard") {
         return;
     }
     let ports = [free_port(), free_port()];
     let addresses = ["127.0.0.1 127.0.0.2", "127.0.0.1 127.0.0.3"];
-    let mut conns = to_cores(&server);
+    let mut conns = connect_to_each_shard(&server);
     for _ in 0..ROUNDS {
         let commands = ports.map(|port| vec!["CONFIG".into(), "SET".into(), "port".into(), port.to_string()]);
-        at_once(&mut conns, commands);
+        send_concurrently(&mut conns, commands);
         let port: u16 = config(&mut conns[0], "port").parse().unwrap();
         let left = ports.into_iter().find(|other| *other != port).unwrap();
         let commands = addresses.map(|to| vec!["CONFIG".into(), "SET".into(), "bind".into(), to.to_owned()]);
-        at_once(&mut conns, commands);
+        send_concurrently(&mut conns, commands);
         let bind = config(&mut conns[0], "bind");
         for core in &mut conns {
             assert_eq!((config(core, "port"), config(core, "bind")), (port.to_string(), bind.clone()));
@@ -180,7 +180,7 @@ fn two_clients_move_the_node_at_once() {
 }
 
 /// Sends each command through a different shard before reading any reply.
-fn at_once(conns: &mut [Conn], commands: [Vec<String>; 2]) {
+fn send_concurrently(conns: &mut [Conn], commands: [Vec<String>; 2]) {
     for (core, order) in conns.iter_mut().zip(&commands) {
         core.send(order).unwrap();
     }
@@ -228,14 +228,14 @@ fn an_address_of_another_node_is_refused() {
 }
 
 #[test]
-fn nobody_is_turned_away_while_an_address_is_added() {
+fn no_client_is_refused_while_an_address_is_added() {
     /// Bounds the number of clients, in case the test fails before it stops them.
-    const MOST: usize = 10_000;
+    const MAX_ITERATIONS: usize = 10_000;
     let server = Server::basalt(&["--shards", "2"]);
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         let clients = scope.spawn(|| {
-            let clients = (0..MOST).take_while(|_| !done.load(Ordering::Relaxed));
+            let clients = (0..MAX_ITERATIONS).take_while(|_| !done.load(Ordering::Relaxed));
             clients.inspect(|_| assert_eq!(server.conn().cmd("PING"), pong())).count()
         });
         let mut conn = server.conn();

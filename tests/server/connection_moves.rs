@@ -144,7 +144,7 @@ fn a_client_keeps_its_state() {
 }
 
 #[test]
-fn clients_in_the_middle_of_something_stay() {
+fn clients_with_an_operation_in_progress_do_not_move() {
     for driver in DRIVERS {
         let server = start(driver);
         let (mut admin, mut target, mut slow) = (server.conn(), server.conn(), server.conn());

@@ -64,11 +64,11 @@ fn output_above_the_soft_limit_is_tolerated_for_its_time() {
 /// Without a configured limit, backpressure bounds the output: further commands wait in the socket until the client
 /// reads.
 #[test]
-fn output_without_a_limit_is_bounded_all_the_same() {
+fn output_without_a_limit_is_still_bounded() {
     const REPLIES: usize = 80_000;
     for shards in ["1", "2"] {
         let mut server = Server::basalt(&["--shards", shards]);
-        if !server.is_basalt_or_say("pausing clients that do not read") {
+        if !server.is_basalt_or_skip("pausing clients that do not read") {
             return;
         }
         let mut conn = server.conn();
@@ -109,11 +109,11 @@ fn output_without_a_limit_is_bounded_all_the_same() {
 /// Hundreds of commands are in flight to other shards before the first reply reveals their size. They wait there until
 /// the client reads.
 #[test]
-fn commands_under_way_to_other_cores_wait_for_a_client_that_does_not_read() {
+fn commands_in_flight_to_other_shards_wait_for_a_client_that_does_not_read() {
     const REQUESTS: usize = 800;
     const CLIENTS: usize = 3;
     let mut server = Server::basalt(&["--shards", "3"]);
-    if !server.is_basalt_or_say("commands in flight between shards") {
+    if !server.is_basalt_or_skip("commands in flight between shards") {
         return;
     }
     let mut conn = server.conn();
@@ -172,7 +172,7 @@ fn a_sort_ends_where_its_reply_has_no_more_room() {
 /// A small command can request the same large value many times. The output limit is enforced while the reply is built,
 /// not afterwards.
 #[test]
-fn one_reply_takes_no_more_than_may_wait_for_its_client() {
+fn a_single_reply_stops_at_the_output_limit() {
     const NAMES: usize = 40_000;
     for shards in ["1", "2"] {
         let mut server =
@@ -251,7 +251,7 @@ fn values_made_for_a_reply_count_as_its_bytes_do() {
     for (limit, held_mib) in [("normal 0 0 0", 350), ("normal 8mb 0 0", 80)] {
         let server =
             Server::basalt(&["--shards", "1", "--client-output-buffer-limit", limit, "--rdbcompression", "no"]);
-        if !server.is_basalt_or_say("bounding the output of a client that does not read") {
+        if !server.is_basalt_or_skip("bounding the output of a client that does not read") {
             return;
         }
         let mut conn = server.conn();
@@ -278,7 +278,7 @@ fn values_made_for_a_reply_count_as_its_bytes_do() {
 
 /// Random elements with repetition can exceed any memory, so they are generated as the client reads them.
 #[test]
-fn an_endless_reply_costs_what_is_read_of_it() {
+fn an_endless_reply_is_generated_as_it_is_read() {
     const ENDLESS: [&str; 3] = [
         "SRANDMEMBER s -9223372036854775807",
         "HRANDFIELD h -9223372036854775807",
@@ -286,7 +286,7 @@ fn an_endless_reply_costs_what_is_read_of_it() {
     ];
     for shards in ["1", "2"] {
         let mut server = Server::basalt(&["--shards", shards]);
-        if !server.is_basalt_or_say("making a reply while it is read") {
+        if !server.is_basalt_or_skip("making a reply while it is read") {
             return;
         }
         let mut conn = server.conn();
@@ -360,7 +360,7 @@ fn an_endless_reply_costs_what_is_read_of_it() {
 fn a_pipeline_of_large_replies_waits_for_its_reader() {
     const REPLIES: usize = 60;
     let mut server = Server::basalt(&["--shards", "1"]);
-    if !server.is_basalt_or_say("pausing clients that do not read") {
+    if !server.is_basalt_or_skip("pausing clients that do not read") {
         return;
     }
     let mut conn = server.conn();
@@ -412,7 +412,7 @@ fn clients_are_killed_while_a_send_is_in_flight() {
 }
 
 #[test]
-fn a_client_may_end_its_side_and_still_read() {
+fn a_client_may_half_close_and_still_read() {
     for shards in ["1", "2", "3"] {
         let server = Server::basalt(&["--shards", shards]);
         let mut pipeline = Vec::new();
@@ -508,31 +508,31 @@ fn out_of_descriptors() {
 }
 
 /// A field of CLIENT INFO.
-fn own(conn: &mut Conn, field: &str) -> u64 {
+fn client_info_field(conn: &mut Conn, field: &str) -> u64 {
     let line = conn.cmd("CLIENT INFO").text();
     line_field(&line, field).and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {field} in {line}"))
 }
 
 #[test]
-fn a_client_is_told_what_it_has_sent_and_got() {
+fn client_info_counts_input_and_output() {
     let server = Server::basalt(&["--shards", "2"]);
     let mut conn = server.conn();
     let asking = encode(&["CLIENT", "INFO"]).len() as u64;
-    assert_eq!(own(&mut conn, "tot-net-in") + asking, own(&mut conn, "tot-net-in"));
-    assert_eq!(own(&mut conn, "tot-cmds") + 1, own(&mut conn, "tot-cmds"));
-    let before = own(&mut conn, "tot-net-out");
-    assert!(own(&mut conn, "tot-net-out") > before + 100);
+    assert_eq!(client_info_field(&mut conn, "tot-net-in") + asking, client_info_field(&mut conn, "tot-net-in"));
+    assert_eq!(client_info_field(&mut conn, "tot-cmds") + 1, client_info_field(&mut conn, "tot-cmds"));
+    let before = client_info_field(&mut conn, "tot-net-out");
+    assert!(client_info_field(&mut conn, "tot-net-out") > before + 100);
     let id = conn.cmd("CLIENT ID").int();
     assert_eq!(line_field(&client_line(&mut conn, id).unwrap(), "events"), Some("r"));
     conn.cmd("WATCH a b");
-    assert_eq!(own(&mut conn, "watch"), 2);
+    assert_eq!(client_info_field(&mut conn, "watch"), 2);
     assert_eq!((info_number(&mut conn, "watching_clients"), info_number(&mut conn, "total_watched_keys")), (1, 2));
     assert_eq!(conn.cmd("MODULE LIST"), Reply::Array(Vec::new()));
     assert_eq!(conn.cmd("ACL WHOAMI").text(), "default");
 }
 
 #[test]
-fn whoever_waits_is_counted() {
+fn every_waiting_client_is_counted() {
     let server = Server::basalt(&["--shards", "2"]);
     let mut conn = server.conn();
     conn.cmd("XGROUP CREATE s g $ MKSTREAM");
@@ -556,9 +556,9 @@ fn debug_sleep_stops_all_cores_at_once() {
     const PAUSE: Duration = Duration::from_millis(500);
     let server = Server::basalt(&["--shards", "2", "--enable-debug-command", "yes"]);
     let mut sleeper = server.conn();
-    let shard = own(&mut sleeper, "shard");
+    let shard = client_info_field(&mut sleeper, "shard");
     let mut others: Vec<Conn> = (0..10).map(|_| server.conn()).collect();
-    let other = others.iter_mut().find_map(|other| (own(other, "shard") != shard).then_some(other));
+    let other = others.iter_mut().find_map(|other| (client_info_field(other, "shard") != shard).then_some(other));
     let other = other.expect("a client of the other shard");
     let began = Instant::now();
     sleeper.send(&["DEBUG", "SLEEP", "0.5"]).unwrap();

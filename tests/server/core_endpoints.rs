@@ -43,7 +43,7 @@ impl Node {
 }
 
 #[test]
-fn cluster_slots_gives_each_core_its_range() {
+fn cluster_slots_gives_each_shard_its_range() {
     for shards in [1, 2, 3] {
         let node = node(shards);
         for port in node.all_ports() {
@@ -72,7 +72,7 @@ fn cluster_slots_gives_each_core_its_range() {
 }
 
 #[test]
-fn cluster_shards_tells_the_same() {
+fn cluster_shards_reports_the_same_ranges() {
     let node = node(2);
     let mut conn = node.server.conn();
     for protocol in ["HELLO 2", "HELLO 3"] {
@@ -102,7 +102,7 @@ fn cluster_shards_tells_the_same() {
 }
 
 #[test]
-fn cluster_nodes_has_a_line_a_core_and_knows_itself() {
+fn cluster_nodes_has_a_line_per_shard_and_marks_myself() {
     let node = node(2);
     let mut ids = BTreeSet::new();
     for &port in &node.ports {
@@ -189,7 +189,7 @@ fn slots_and_their_keys() {
 }
 
 #[test]
-fn any_core_answers_for_any_key() {
+fn any_shard_answers_for_any_key() {
     let node = node(3);
     let mut conns: Vec<Conn> = node.all_ports().into_iter().map(Conn::open).collect();
     let count = conns.len();
@@ -258,7 +258,7 @@ fn redis_benchmark_in_cluster_mode() {
 
 /// A stock cluster client discovers all shards from one endpoint and sends each key to its owner.
 #[test]
-fn a_cluster_client_of_the_field() {
+fn a_stock_cluster_client_routes_by_slot() {
     use redis::cluster::ClusterClient;
     let node = node(2);
     let seed = format!("redis://127.0.0.1:{}/", node.server.port);

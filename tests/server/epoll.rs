@@ -16,11 +16,11 @@ fn launch(shards: &str) -> Launch {
 /// Starts a server on epoll. Returns `None`, with a message, if a redis-server stands in for Basalt.
 fn server(shards: &str) -> Option<Server> {
     let server = launch(shards).start();
-    server.is_basalt_or_say("a choice of drivers").then_some(server)
+    server.is_basalt_or_skip("a choice of drivers").then_some(server)
 }
 
 #[test]
-fn info_and_log_name_it() {
+fn info_and_log_name_the_driver() {
     let Some(server) = server("2") else { return };
     assert_eq!(info_field(&mut server.conn(), "io_driver").as_deref(), Some("epoll"));
     assert_eq!(info_field(&mut server.conn(), "multiplexing_api").as_deref(), Some("epoll"));
@@ -86,7 +86,7 @@ fn pipelines_keep_their_order() {
 
 /// A client half-closes right after its last request, so the data and the EOF arrive as one event.
 #[test]
-fn last_words_are_answered() {
+fn requests_before_a_half_close_are_answered() {
     let Some(server) = server("1") else { return };
     for commands in [1, 2000] {
         let mut conn = server.conn();
@@ -124,7 +124,7 @@ fn a_reply_behind_one_that_waits_for_its_reader() {
     const ROUNDS: u32 = 20;
     const PAUSE: Duration = Duration::from_millis(20);
     let server = launch("1").with_unix_socket().start();
-    if !server.is_basalt_or_say("a choice of drivers") {
+    if !server.is_basalt_or_skip("a choice of drivers") {
         return;
     }
     let mut conn = Conn::open_unix(&server.unix_socket()).unwrap();
@@ -148,7 +148,7 @@ fn a_reply_behind_one_that_waits_for_its_reader() {
 #[test]
 fn a_unix_socket() {
     let server = launch("2").with_unix_socket().start();
-    if !server.is_basalt_or_say("a choice of drivers") {
+    if !server.is_basalt_or_skip("a choice of drivers") {
         return;
     }
     let value = "v".repeat(3_000_000);
@@ -194,7 +194,7 @@ fn replication_links() {
 
 /// A node uses no CPU time while it is idle or waiting for a slow reader.
 #[test]
-fn it_sleeps_while_nothing_can_go_on() {
+fn the_driver_sleeps_while_it_cannot_make_progress() {
     const WATCHED: Duration = Duration::from_secs(1);
     let Some(server) = server("2") else { return };
     let mut conn = server.conn();

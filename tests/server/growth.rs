@@ -51,7 +51,7 @@ fn last_item(conn: &mut Conn) -> Reply {
 }
 
 #[test]
-fn clients_in_the_middle_of_something_go_on_with_new_shards() {
+fn operations_in_progress_continue_with_new_shards() {
     for first in ["1", "2"] {
         let mut server = start(first, &[]);
         let [mut conn, mut blocked, mut watching, mut tracking, mut monitor, mut subscriber, mut leaving] =
@@ -91,7 +91,7 @@ fn clients_in_the_middle_of_something_go_on_with_new_shards() {
 }
 
 #[test]
-fn new_shards_have_what_was_changed_since_the_start() {
+fn new_shards_get_all_runtime_changes() {
     let server = start("1", &[]);
     let (mut conn, key) = (server.conn(), key_on(2, 3));
     conn.ok("ACL SETUSER reader on >secret ~* +@read +@connection");
@@ -187,7 +187,7 @@ fn no_shards_are_added_that_would_displace_the_data() {
 }
 
 #[test]
-fn a_node_that_cannot_start_more_executors_serves_on() {
+fn a_node_that_cannot_start_more_executors_keeps_serving() {
     let mut server = start("1", &[]);
     let mut conn = server.conn();
     let clients: Vec<Conn> = (0..150).map(|_| conn_on(&server, 0, "PING")).collect();

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use crate::common::server::basalt_binary;
-use crate::common::{Kind, Launch, Node, PATIENCE, Server, free_port, wait_until};
+use crate::common::{Kind, Launch, Node, WAIT_TIMEOUT, Server, free_port, wait_until};
 
 /// Runs `--healthcheck`. Returns the reason if it fails.
 pub fn check(port: u16, words: &str) -> Result<(), String> {
@@ -68,7 +68,7 @@ fn the_watchdog_is_fed() {
     let launch = Launch::basalt().args(&["--supervised", "systemd", "--shards", "2"]);
     let path = launch.dir().join("notify");
     let systemd = UnixDatagram::bind(&path).expect("a socket");
-    systemd.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    systemd.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
     let _server =
         launch.through(&["env", &format!("NOTIFY_SOCKET={}", path.display()), "WATCHDOG_USEC=100000"]).start();
     let mut message = [0; 100];

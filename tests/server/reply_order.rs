@@ -76,7 +76,7 @@ fn commands_without_keys_are_answered_in_their_turn() {
 
 /// Replies in flight when a client disconnects must not reach the next client, whatever state is reused for it.
 #[test]
-fn replies_of_clients_that_left_reach_nobody_else() {
+fn replies_of_disconnected_clients_reach_no_other_client() {
     for shards in ["1", "2", "3"] {
         let server = Server::basalt(&["--shards", shards]);
         let mut conn = server.conn();
@@ -126,7 +126,7 @@ fn replies_are_sent_while_a_later_command_waits() {
         conn.send_raw(b"ECHO first\r\nSET k v\r\n").unwrap();
         assert_eq!(conn.read().unwrap(), bulk("first"));
         wait_readable(&[conn.fd()], Duration::from_millis(100)).unwrap();
-        conn.read_if_there().unwrap().is_none()
+        conn.try_read().unwrap().is_none()
     });
     wait_until("the script is killed", || server.conn().cmd("SCRIPT KILL") == ok());
     assert_eq!(conn.read().unwrap(), ok());

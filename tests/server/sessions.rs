@@ -24,7 +24,7 @@ fn client_field(conn: &mut Conn, id: i64, field: &str) -> Option<String> {
 
 /// A suppressed reply may have a large value attached, which must be dropped with it.
 #[test]
-fn large_replies_that_nobody_wants() {
+fn large_suppressed_replies_are_dropped() {
     let mut server = Server::basalt(&["--shards", "2"]);
     let mut conn = server.conn();
     let keys: Vec<String> = (0..8).map(|i| format!("k:{i}")).collect();
@@ -120,7 +120,7 @@ fn muted_commands_as_in_redis() {
 
 /// Reads until the `wanted` reply. MONITOR output may come first, but only as whole lines.
 #[track_caller]
-fn read_beside_lines(conn: &mut Conn, wanted: &Reply) {
+fn read_past_monitor_lines(conn: &mut Conn, wanted: &Reply) {
     loop {
         let reply = conn.read().unwrap();
         if reply == *wanted {
@@ -131,7 +131,7 @@ fn read_beside_lines(conn: &mut Conn, wanted: &Reply) {
 }
 
 #[test]
-fn a_monitor_sees_its_own_block_behind_the_reply() {
+fn a_monitor_sees_its_own_block_after_the_reply() {
     let server = Server::basalt(&["--shards", "2"]);
     let mut conn = server.conn();
     conn.ok("MONITOR");
@@ -143,13 +143,13 @@ fn a_monitor_sees_its_own_block_behind_the_reply() {
         (vec!["SET c 3", "DBSIZE", "MGET a b c"], vec![ok(), Reply::Int(3), values]),
     ] {
         conn.send(&["MULTI"]).unwrap();
-        read_beside_lines(&mut conn, &ok());
+        read_past_monitor_lines(&mut conn, &ok());
         for command in &block {
             conn.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
-            read_beside_lines(&mut conn, &queued);
+            read_past_monitor_lines(&mut conn, &queued);
         }
         conn.send(&["EXEC"]).unwrap();
-        read_beside_lines(&mut conn, &Reply::Array(replies));
+        read_past_monitor_lines(&mut conn, &Reply::Array(replies));
     }
 }
 
@@ -157,7 +157,7 @@ fn a_monitor_sees_its_own_block_behind_the_reply() {
 
 /// Passwords are never shown, even with renamed commands and at any argument position.
 #[test]
-fn passwords_are_shown_to_nobody() {
+fn passwords_are_never_shown() {
     const PASSWORD: &str = "hunter2";
     let renamed = ["--rename-command", "AUTH", "ENTER", "--rename-command", "CONFIG", "ADJUST"];
     let args =
@@ -222,7 +222,7 @@ fn a_password_comes_and_goes() {
 }
 
 #[test]
-fn strangers_who_do_not_read_are_closed() {
+fn unauthenticated_clients_that_do_not_read_are_closed() {
     let server = Server::basalt(&["--requirepass", "secret"]);
     let mut stranger = server.conn();
     // 50 MB of errors, far more than sockets buffer.
@@ -284,7 +284,7 @@ fn clients_that_take_nothing_time_out() {
 
 /// Complete arguments do not count towards the query buffer limit, as in Redis.
 #[test]
-fn the_query_buffer_is_what_is_not_read_yet() {
+fn the_query_buffer_holds_only_unparsed_input() {
     const LIMIT: [&str; 2] = ["--client-query-buffer-limit", "1mb"];
     for server in [Server::basalt(&LIMIT), Server::redis(&LIMIT)] {
         let mut conn = server.conn();

@@ -7,13 +7,13 @@ use std::thread::scope;
 
 /// Number of keys that exist throughout the test.
 const KEYS: usize = 20_000;
-const CORES: usize = 4;
+const SHARDS: usize = 4;
 const MOVES: usize = 40;
 
 /// Stops the background threads on drop, even if the test fails.
-struct Over<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -48,7 +48,7 @@ fn scan(conn: &mut Conn) -> HashSet<String> {
 }
 
 fn any_counts(rng: &mut Rng) -> Vec<usize> {
-    let mut ends: Vec<usize> = (1..CORES).map(|_| [0, 16384, rng.below(16384)][rng.below(3)]).collect();
+    let mut ends: Vec<usize> = (1..SHARDS).map(|_| [0, 16384, rng.below(16384)][rng.below(3)]).collect();
     ends.extend([0, 16384]);
     ends.sort_unstable();
     ends.windows(2).map(|pair| pair[1] - pair[0]).collect()
@@ -56,7 +56,7 @@ fn any_counts(rng: &mut Rng) -> Vec<usize> {
 
 #[test]
 fn slots_move_under_load() {
-    let server = Server::basalt(&["--shards", &CORES.to_string(), "--enable-debug-command", "yes"]);
+    let server = Server::basalt(&["--shards", &SHARDS.to_string(), "--enable-debug-command", "yes"]);
     let mut mover = server.conn();
     mover.ok(&format!("DEBUG POPULATE {KEYS} key 100"));
     mover.ok("HSET key:hash a 1 b 2");
@@ -65,7 +65,7 @@ fn slots_move_under_load() {
     let mut rng = Rng::new(seed());
     let over = AtomicBool::new(false);
     scope(|scope| {
-        let _over = Over(&over);
+        let _over = SetOnDrop(&over);
         let counters: Vec<_> = (0..4)
             .map(|name| {
                 scope.spawn({
@@ -87,7 +87,7 @@ fn slots_move_under_load() {
             waiter.send(&["BLPOP", "list", "0"]).expect("sent");
             let counts = any_counts(&mut rng);
             let words: Vec<String> = counts.iter().map(usize::to_string).collect();
-            let pins = ["list", "count:0:0"].map(|key| format!("{} {}", slot_of(key.as_bytes()), rng.below(CORES)));
+            let pins = ["list", "count:0:0"].map(|key| format!("{} {}", slot_of(key.as_bytes()), rng.below(SHARDS)));
             let reply = mover.cmd(&format!("DEBUG CORE-SLOTS {} PIN {}", words.join(" "), pins[..round % 3].join(" ")));
             // On a busy machine, in-flight commands may not drain in time.
             assert!(!reply.is_error() || reply.text().contains("BUSY"), "{reply:?}");
@@ -142,7 +142,7 @@ fn a_replica_stays_the_same_as_its_primary() {
     writer.ok("DEBUG POPULATE 50000 key 100");
     let over = AtomicBool::new(false);
     scope(|scope| {
-        let _over = Over(&over);
+        let _over = SetOnDrop(&over);
         for (server, counts) in [
             (&primary, ["0 16384 PIN 700 0", "16000 384"]),
             (&replica, ["10 10 16364 PIN 9000 0", "5000 5000 6384 PIN 77 2 9000 0"]),

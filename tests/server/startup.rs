@@ -253,7 +253,7 @@ fn a_listening_port_can_move() {
 }
 
 #[test]
-fn signals_end_the_node_in_order() {
+fn signals_shut_the_node_down_cleanly() {
     for signal in [libc::SIGTERM, libc::SIGINT] {
         for shards in ["1", "2"] {
             let mut server = Launch::basalt().args(&["--shards", shards, "--pidfile", "{dir}/node.pid"]).start();
@@ -296,7 +296,7 @@ fn a_second_interrupt_waits_for_nobody() {
 
 /// A primary blocks writes during shutdown, so it acknowledges no write that its stalled replica might never get.
 #[test]
-fn who_writes_waits_while_a_primary_ends() {
+fn writers_wait_while_a_primary_shuts_down() {
     let primary = Server::basalt(&["--shards", "2", "--shutdown-timeout", "1000", "--repl-diskless-sync-delay", "0"]);
     let replica = Server::basalt(&["--replicaof", &format!("127.0.0.1 {}", primary.port)]);
     let (mut conn, mut admin, mut writer) = (primary.conn(), primary.conn(), primary.conn());
@@ -320,7 +320,7 @@ fn who_writes_waits_while_a_primary_ends() {
     admin.ok("CLIENT UNPAUSE");
     writer.send(&["SET", "late", "1"]).unwrap();
     std::thread::sleep(Duration::from_millis(50));
-    assert_eq!(writer.read_if_there().unwrap(), None);
+    assert_eq!(writer.try_read().unwrap(), None);
     // A second SHUTDOWN gets the same outcome as the first.
     second.send(&["SHUTDOWN"]).unwrap();
     wait_until("the second one has asked", || primary.log().matches("User requested shutdown").count() > 21);
@@ -338,7 +338,7 @@ fn a_shutdown_does_not_wait_for_a_replica_that_is_gone() {
 }
 
 #[test]
-fn shutdown_ends_the_node_in_order() {
+fn shutdown_exits_cleanly() {
     for command in ["SHUTDOWN", "SHUTDOWN NOSAVE", "SHUTDOWN NOSAVE NOW FORCE"] {
         let mut server = Server::basalt(&["--shards", "2"]);
         let mut conn = server.conn();
@@ -540,7 +540,7 @@ fn one_connection_serves_every_shard() {
 fn connections_are_spread_evenly() {
     for shards in [2usize, 3] {
         let server = Server::basalt(&["--shards", &shards.to_string()]);
-        if !server.is_basalt_or_say("the spreading of connections over shards") {
+        if !server.is_basalt_or_skip("the spreading of connections over shards") {
             return;
         }
         wait_until("the harness's own connection is gone", || {
@@ -709,14 +709,14 @@ fn a_successor_gets_the_port_at_once() {
 /// By default one CPU is left free, even if the CPU count comes from a quota. With two CPUs, the second is held in
 /// reserve.
 #[test]
-fn as_it_starts_a_node_leaves_a_processor_to_others() {
+fn by_default_a_node_leaves_one_cpu_free() {
     let processors = std::thread::available_parallelism().unwrap().get();
     let but_one = (processors - 1).max(1);
     for (args, active, most) in
         [(&[][..], 1, but_one.max(processors.min(2))), (&["--shards-balance", "no"], but_one, but_one)]
     {
         let server = Server::basalt(args);
-        if !server.is_basalt_or_say("the number of shards") {
+        if !server.is_basalt_or_skip("the number of shards") {
             return;
         }
         let info = server.conn().cmd("INFO shards").text();

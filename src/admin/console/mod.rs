@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::Client;
 use super::sample::Sampler;
-use super::sample::frame::{Figure, Frame, Panel, Point, Row, Topic};
+use super::sample::frame::{Stat, Frame, Panel, Point, Row, Topic};
 
 /// The page's Content-Security-Policy.
 pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
@@ -59,7 +59,7 @@ impl Console {
 }
 
 fn to_json(frame: &Frame) -> Value {
-    let figure = |figure: &Figure| json!({"label": figure.label, "value": figure.value, "detail": figure.detail});
+    let figure = |figure: &Stat| json!({"label": figure.label, "value": figure.value, "detail": figure.detail});
     let point = |point: &Point| json!({"ms": point.unix_ms, "ops": point.operations.round(), "us": point.latency_us});
     let row = |row: &Row| json!({"cells": row.cells, "bar": row.bar, "depth": row.depth, "alarming": row.is_alarming});
     let panel = |(topic, panel): &(Topic, Panel)| {
@@ -67,8 +67,8 @@ fn to_json(frame: &Frame) -> Value {
         json!({"title": topic.title(), "columns": topic.columns(), "note": panel.note, "rows": rows})
     };
     json!({
-        "facts": frame.facts,
-        "figures": frame.figures.iter().map(figure).collect::<Value>(),
+        "facts": frame.summary,
+        "figures": frame.stats.iter().map(figure).collect::<Value>(),
         "history": frame.history.iter().map(point).collect::<Value>(),
         "latencyProblem": frame.latency_problem,
         "panels": frame.panels.iter().map(panel).collect::<Value>(),

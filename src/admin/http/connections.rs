@@ -75,33 +75,33 @@ impl Drop for Slot {
 }
 
 /// A blocking socket on which all I/O fails after a deadline, however slowly the peer sends its bytes.
-pub struct Timed {
+pub struct DeadlineSocket {
     socket: Arc<Socket>,
     deadline: Instant,
 }
 
-impl Timed {
-    pub fn new(socket: Arc<Socket>, timeout: Duration) -> Timed {
-        Timed { socket, deadline: Instant::now() + timeout }
+impl DeadlineSocket {
+    pub fn new(socket: Arc<Socket>, timeout: Duration) -> DeadlineSocket {
+        DeadlineSocket { socket, deadline: Instant::now() + timeout }
     }
 
-    fn left(&self) -> io::Result<Duration> {
+    fn time_left(&self) -> io::Result<Duration> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         // A timeout that rounds to zero would disable the timeout.
         if left < Duration::from_millis(1) { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
     }
 }
 
-impl Read for Timed {
+impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.socket.set_read_timeout(Some(self.left()?))?;
+        self.socket.set_read_timeout(Some(self.time_left()?))?;
         (&*self.socket).read(buffer)
     }
 }
 
-impl Write for Timed {
+impl Write for DeadlineSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.socket.set_write_timeout(Some(self.left()?))?;
+        self.socket.set_write_timeout(Some(self.time_left()?))?;
         (&*self.socket).write(bytes)
     }
 

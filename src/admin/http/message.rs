@@ -71,7 +71,7 @@ impl Request {
             let found = parsed.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
             found.map(|header| String::from_utf8_lossy(header.value))
         };
-        let credentials = header("authorization").map(|value| basic(&value).ok_or(Response::bare(UNAUTHORIZED)));
+        let credentials = header("authorization").map(|value| parse_basic_auth(&value).ok_or(Response::bare(UNAUTHORIZED)));
         Ok(Request {
             method: parsed.method.unwrap_or_default().to_owned(),
             path: parsed.path.and_then(|target| target.split('?').next()).unwrap_or_default().to_owned(),
@@ -82,7 +82,7 @@ impl Request {
 }
 
 /// Parses HTTP Basic credentials (RFC 7617).
-fn basic(authorization: &str) -> Option<Credentials> {
+fn parse_basic_auth(authorization: &str) -> Option<Credentials> {
     let (_, encoded) = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
     let mut parts = decoded.splitn(2, |byte| *byte == b':');

@@ -25,7 +25,7 @@ use crate::config::{Config, TlsAuthClients};
 use crate::net::{self, tls};
 use crate::resp::reply::Reply;
 use crate::shard::{InProcess, OpenNode};
-use connections::{Connections, MAX_CONNECTIONS, Slot, Timed};
+use connections::{Connections, MAX_CONNECTIONS, Slot, DeadlineSocket};
 use message::{Credentials, METHOD_NOT_ALLOWED, NOT_FOUND, OK, Request, Response, UNAUTHORIZED, UNAVAILABLE};
 
 /// The file descriptors that all connections can use. Each connection has a socket and a socket pair.
@@ -71,7 +71,7 @@ fn accept(
     let peer = peer.as_socket().ok_or(io::ErrorKind::Unsupported)?;
     net::prepare_tcp(&socket, Duration::ZERO);
     // Use the address from `accept`: a reset socket has no peer address, and a client without one counts as local.
-    let ends = net::Ends { peer: Some(peer), ..net::ends(&socket) };
+    let ends = net::Endpoints { peer: Some(peer), ..net::endpoints(&socket) };
     let exchange = Exchange { slot: connections.admit(socket, peer.ip()), ends, config: node.config(), node, console };
     let serve = move || match exchange.serve() {
         Ok(()) => {}
@@ -84,7 +84,7 @@ fn accept(
 /// One request and its response.
 struct Exchange {
     slot: Slot,
-    ends: net::Ends,
+    ends: net::Endpoints,
     config: Arc<Config>,
     node: Arc<InProcess>,
     console: Arc<Console>,
@@ -92,7 +92,7 @@ struct Exchange {
 
 impl Exchange {
     fn serve(&self) -> io::Result<()> {
-        let mut socket = Timed::new(self.slot.socket.clone(), REQUEST_TIMEOUT);
+        let mut socket = DeadlineSocket::new(self.slot.socket.clone(), REQUEST_TIMEOUT);
         if !self.config.metrics_tls {
             return self.serve_over(&mut socket);
         }
@@ -139,11 +139,11 @@ impl Exchange {
             OpenNode::Allowed
         };
         let stream = self.node.connect(self.ends.clone(), open_node)?;
-        let mut client = Client::over(Timed::new(Arc::new(stream.into()), NODE_TIMEOUT));
+        let mut client = Client::from_stream(DeadlineSocket::new(Arc::new(stream.into()), NODE_TIMEOUT));
         // AUTH and HELLO need no permission, and work while the node is loading or a script is busy.
         let reply = match &request.credentials {
-            Some(Credentials { password, .. }) => client.ask(&[b"AUTH".as_slice(), request.user(), password]),
-            None => client.ask(&["HELLO"]),
+            Some(Credentials { password, .. }) => client.request(&[b"AUTH".as_slice(), request.user(), password]),
+            None => client.request(&["HELLO"]),
         };
         match reply {
             Ok(Reply::Error(_)) => Ok(None),

@@ -28,7 +28,7 @@ type Fields<'a> = HashMap<&'a str, &'a str>;
 pub fn scrape(client: &mut Client) -> io::Result<String> {
     let started = Instant::now();
     let mut scrape = Scrape { client, out: Exposition::default(), succeeded: BTreeMap::new() };
-    let info = scrape.ask("info", &["everything"])?.map(Info::of).transpose()?.unwrap_or_default();
+    let info = scrape.query("info", &["everything"])?.map(Info::of).transpose()?.unwrap_or_default();
     let fields: Fields<'_> = info.fields().collect();
     scrape.info(&fields);
     for (name, line) in info.fields().filter(|(_, line)| line.contains('=')) {
@@ -64,9 +64,9 @@ struct Scrape<'a> {
 
 impl Scrape<'_> {
     /// Runs a command and records whether it succeeded. Returns `None` if the node rejects it.
-    fn ask(&mut self, command: &'static str, args: &[&str]) -> io::Result<Option<Reply>> {
+    fn query(&mut self, command: &'static str, args: &[&str]) -> io::Result<Option<Reply>> {
         let words: Vec<&str> = command.split('|').chain(args.iter().copied()).collect();
-        let reply = self.client.ask(&words)?;
+        let reply = self.client.request(&words)?;
         // NOQUORUM is a valid result of SENTINEL CKQUORUM, not a failure.
         let success = !matches!(&reply, Reply::Error(text) if !text.starts_with("NOQUORUM"));
         *self.succeeded.entry(command).or_insert(true) &= success;
@@ -128,7 +128,7 @@ impl Scrape<'_> {
     }
 
     fn histograms(&mut self, info: &Fields<'_>) -> io::Result<()> {
-        let Some(reply) = self.ask("latency|histogram", &[])? else { return Ok(()) };
+        let Some(reply) = self.query("latency|histogram", &[])? else { return Ok(()) };
         let edges = histogram::step_edges_nanos().take(DURATION_BUCKETS);
         let edges: Vec<_> = edges.map(|nanos| ((nanos / 1000) as f64, (nanos as f64 / 1e9).to_string())).collect();
         for (command, details) in pairs(&reply) {
@@ -155,7 +155,7 @@ impl Scrape<'_> {
     }
 
     fn latency_spikes(&mut self) -> io::Result<()> {
-        for spike in self.ask("latency|latest", &[])?.iter().flat_map(items) {
+        for spike in self.query("latency|latest", &[])?.iter().flat_map(items) {
             let [event, Reply::Int(unix_s), Reply::Int(millis), ..] = items(spike) else { continue };
             let (help, labels) = ("From LATENCY LATEST.", [("event_name", event.text().unwrap_or_default())]);
             self.out.gauge("redis_latency_spike_last", help, &labels, *unix_s as f64);
@@ -165,10 +165,10 @@ impl Scrape<'_> {
     }
 
     fn slowlog(&mut self) -> io::Result<()> {
-        if let Some(Reply::Int(length)) = self.ask("slowlog|len", &[])? {
+        if let Some(Reply::Int(length)) = self.query("slowlog|len", &[])? {
             self.out.gauge("redis_slowlog_length", "From SLOWLOG LEN.", &[], length as f64);
         }
-        if let Some(entries) = self.ask("slowlog|get", &["1"])? {
+        if let Some(entries) = self.query("slowlog|get", &["1"])? {
             let (id, micros) = match items(&entries).first().map(items) {
                 Some([Reply::Int(id), _, Reply::Int(micros), ..]) => (*id as f64, *micros as f64),
                 _ => (0.0, 0.0),
@@ -181,7 +181,7 @@ impl Scrape<'_> {
     }
 
     fn cluster(&mut self) -> io::Result<()> {
-        let Some(info) = self.ask("cluster|info", &[])?.map(Info::of).transpose()? else { return Ok(()) };
+        let Some(info) = self.query("cluster|info", &[])?.map(Info::of).transpose()? else { return Ok(()) };
         let fields: Fields<'_> = info.fields().filter(|(field, _)| field.starts_with("cluster_")).collect();
         self.add("CLUSTER INFO", table::CLUSTER, &fields, &[]);
         for field in fields.keys().filter(|field| table::CLUSTER.iter().all(|metric| metric.field != **field)) {
@@ -194,7 +194,7 @@ impl Scrape<'_> {
     }
 
     fn sentinel(&mut self) -> io::Result<()> {
-        for primary in self.ask("sentinel|masters", &[])?.iter().flat_map(items).map(map) {
+        for primary in self.query("sentinel|masters", &[])?.iter().flat_map(items).map(map) {
             let [Some(name), Some(ip), Some(port)] = ["name", "ip", "port"].map(|field| primary.get(field).copied())
             else {
                 continue;
@@ -206,12 +206,12 @@ impl Scrape<'_> {
                 ("sentinel|sentinels", "redis_sentinel_master_ok_sentinels", 1),
                 ("sentinel|replicas", "redis_sentinel_master_ok_slaves", 0),
             ] {
-                let Some(members) = self.ask(command, &[name])? else { continue };
+                let Some(members) = self.query(command, &[name])? else { continue };
                 let is_up = |member: &&Reply| map(member).get("flags").is_some_and(|flags| !flags.contains("_down"));
                 let up = items(&members).iter().filter(is_up).count() + itself;
                 self.out.gauge(metric, "Members that are not flagged as down.", &labels, up as f64);
             }
-            let (message, status) = match self.ask("sentinel|ckquorum", &[name])? {
+            let (message, status) = match self.query("sentinel|ckquorum", &[name])? {
                 Some(Reply::Simple(message)) => (message, 1.0),
                 Some(Reply::Error(message)) => (message, 0.0),
                 _ => continue,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::frame::{Panel, Row, bytes, count, printable};
-use super::{Client, Failure, Fields, MAX_ROWS, Reading, ask, bulk};
+use super::{Client, Failure, Fields, MAX_ROWS, InfoSnapshot, query, bulk};
 
 /// Above this number, clients are counted but not listed. A shard describes all its connections without yielding, and
 /// the list must fit in one reply.
@@ -17,14 +17,14 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub(super) fn sample(&mut self, client: &mut Client, now: &Reading) -> Result<Panel, Failure> {
+    pub(super) fn sample(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<Panel, Failure> {
         let before = std::mem::take(self);
         let [connected, subscribed] = ["connected_clients", "pubsub_clients"].map(|name| now.number(name));
         if connected > MAX_LISTED_CLIENTS {
             let memory = bytes(now.number("mem_clients_normal"));
-            return Ok(Panel::saying(format!("{connected} are too many to list; {subscribed} subscribed, {memory}")));
+            return Ok(Panel::with_note(format!("{connected} are too many to list; {subscribed} subscribed, {memory}")));
         }
-        let list = ask(client, &["CLIENT", "LIST"])?;
+        let list = query(client, &["CLIENT", "LIST"])?;
         let list = String::from_utf8_lossy(bulk(&list));
         self.unix_seconds = now.unix_seconds();
         let mut clients = Vec::new();

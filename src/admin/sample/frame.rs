@@ -9,8 +9,8 @@ const MAX_TEXT_BYTES: usize = 120;
 #[derive(Clone, Default)]
 pub struct Frame {
     /// Role, port, version, uptime.
-    pub facts: Vec<String>,
-    pub figures: Vec<Figure>,
+    pub summary: Vec<String>,
+    pub stats: Vec<Stat>,
     /// The chart points, oldest first.
     pub history: Vec<Point>,
     /// The reason why percentiles are unavailable, or empty.
@@ -19,7 +19,7 @@ pub struct Frame {
 }
 
 #[derive(Clone)]
-pub struct Figure {
+pub struct Stat {
     pub label: &'static str,
     pub value: String,
     pub detail: String,
@@ -36,7 +36,7 @@ pub struct Point {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Topic {
-    Cores,
+    Shards,
     Replication,
     HotKeys,
     HotSlots,
@@ -48,7 +48,7 @@ pub enum Topic {
 impl Topic {
     pub fn title(self) -> &'static str {
         match self {
-            Topic::Cores => "Cores",
+            Topic::Shards => "Cores",
             Topic::Replication => "Replication",
             Topic::HotKeys => "Hot keys",
             Topic::HotSlots => "Hot slots",
@@ -61,7 +61,7 @@ impl Topic {
     /// Returns the column headings. The first column holds a name of any length; the others are short.
     pub fn columns(self) -> &'static [&'static str] {
         match self {
-            Topic::Cores => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
+            Topic::Shards => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
             Topic::Replication => &["Node", "State", "Lag", "Last seen"],
             Topic::HotKeys => &["Key", "Core", "Share"],
             Topic::HotSlots => &["Slot", "Core", "Share"],
@@ -80,7 +80,7 @@ pub struct Panel {
 }
 
 impl Panel {
-    pub fn saying(note: impl Into<String>) -> Panel {
+    pub fn with_note(note: impl Into<String>) -> Panel {
         Panel { note: note.into(), rows: Vec::new() }
     }
 }

@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 
 use super::frame::{Panel, Row, age, percent, printable, share};
-use super::{Client, Failure, MAX_ROWS, Reading, Reply, ask, bulk, entry, items, number, pairs};
+use super::{Client, Failure, MAX_ROWS, InfoSnapshot, Reply, query, bulk, entry, items, number, pairs};
 use crate::slots::slot_of;
 
 /// The number of samples between one-second HOTKEYS runs. Each command costs slightly more during a run.
-const TURN: u64 = 10;
+const SAMPLES_PER_RUN: u64 = 10;
 /// The maximum age at which the result of another viewer's run is reused.
 const FRESH_SECONDS: f64 = 9.0;
 /// The approximate number of commands that one run should sample. It determines the sample ratio.
 const SAMPLED_COMMANDS: f64 = 5000.0;
 
 #[derive(Default)]
-pub struct Hot {
+pub struct HotKeySampler {
     /// The key panel and the slot panel, or `None` until the first result.
     panels: Option<[Panel; 2]>,
     /// Whether the panels are up to date until the next scheduled run.
@@ -26,17 +26,17 @@ pub struct Hot {
     has_started: bool,
 }
 
-impl Hot {
-    pub(super) fn sample(&mut self, client: &mut Client, now: &Reading, turn: u64) -> Result<[Panel; 2], Failure> {
-        if !self.is_settled || turn.is_multiple_of(TURN) {
+impl HotKeySampler {
+    pub(super) fn sample(&mut self, client: &mut Client, now: &InfoSnapshot, turn: u64) -> Result<[Panel; 2], Failure> {
+        if !self.is_settled || turn.is_multiple_of(SAMPLES_PER_RUN) {
             self.refresh(client, now)?;
         }
-        Ok(self.panels.clone().unwrap_or_else(|| ["Measuring…"; 2].map(Panel::saying)))
+        Ok(self.panels.clone().unwrap_or_else(|| ["Measuring…"; 2].map(Panel::with_note)))
     }
 
-    fn refresh(&mut self, client: &mut Client, now: &Reading) -> Result<(), Failure> {
+    fn refresh(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<(), Failure> {
         self.is_settled = false;
-        let reply = ask(client, &["HOTKEYS", "GET"])?;
+        let reply = query(client, &["HOTKEYS", "GET"])?;
         let Some(report) = items(&reply).first() else { return self.start(client, now) };
         let figure = |name| number(entry(report, name));
         let seconds = now.unix_seconds() - figure("collection-start-time-unix-ms") / 1000.0;
@@ -56,23 +56,23 @@ impl Hot {
 
     /// Starts a run that ranks keys by traffic. In a short run ranked by time, one preempted command could make a cold
     /// key the hottest.
-    fn start(&mut self, client: &mut Client, now: &Reading) -> Result<(), Failure> {
+    fn start(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<(), Failure> {
         let ratio = (now.number("instantaneous_ops_per_sec") / SAMPLED_COMMANDS).max(1.0) as u32;
         let command = format!("HOTKEYS START METRICS 1 NET COUNT 64 DURATION 1 SAMPLE {ratio} BACKGROUND");
-        ask(client, &command.split(' ').collect::<Vec<_>>())?;
+        query(client, &command.split(' ').collect::<Vec<_>>())?;
         self.has_started = true;
         Ok(())
     }
 }
 
-fn panels(report: &Reply, now: &Reading, origin: &str) -> [Panel; 2] {
+fn panels(report: &Reply, now: &InfoSnapshot, origin: &str) -> [Panel; 2] {
     let (metric, ranking, total) = match entry(report, "by-cpu-time-us") {
         Reply::Null => ("traffic", entry(report, "by-net-bytes"), "net-bytes-all-commands-all-slots"),
         ranking => ("command time", ranking, "all-commands-all-slots-us"),
     };
     let keys: Vec<(&[u8], f64)> = pairs(ranking).map(|(key, weight)| (bulk(key), number(weight))).collect();
     if keys.is_empty() {
-        return [&format!("No key was used ({origin})"); 2].map(Panel::saying);
+        return [&format!("No key was used ({origin})"); 2].map(Panel::with_note);
     }
     let mut slots = BTreeMap::<u16, f64>::new();
     for (key, weight) in &keys {
@@ -84,7 +84,7 @@ fn panels(report: &Reply, now: &Reading, origin: &str) -> [Panel; 2] {
         all.sort_by(|a, b| b.2.total_cmp(&a.2));
         let most = all.first().map_or(0.0, |first| first.2);
         let row = |(name, slot, weight)| {
-            Row::new([name, now.core_of(slot), percent(share(weight, total))]).with_bar(weight, most)
+            Row::new([name, now.shard_of(slot), percent(share(weight, total))]).with_bar(weight, most)
         };
         Panel { note, rows: all.into_iter().take(MAX_ROWS).map(row).collect() }
     };

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Client, Failure, ask, entry, number, pairs};
+use super::{Client, Failure, query, entry, number, pairs};
 
 const QUANTILES: [f64; 3] = [0.5, 0.99, 0.999];
 /// The sampler's own commands. They are excluded because they would dominate tail latency on a quiet node.
-const LEFT_OUT: [&str; 10] = [
+const EXCLUDED_COMMANDS: [&str; 10] = [
     "info",
     "latency|histogram",
     "slowlog|get",
@@ -30,9 +30,9 @@ pub struct Latency {
 impl Latency {
     pub(super) fn sample(&mut self, client: &mut Client) -> Result<Option<[u64; 3]>, Failure> {
         let before = self.before.take();
-        let commands = ask(client, &["LATENCY", "HISTOGRAM"])?;
+        let commands = query(client, &["LATENCY", "HISTOGRAM"])?;
         let now = self.before.insert(Buckets::new());
-        for (_, command) in pairs(&commands).filter(|(name, _)| !LEFT_OUT.contains(&name.text().unwrap_or_default())) {
+        for (_, command) in pairs(&commands).filter(|(name, _)| !EXCLUDED_COMMANDS.contains(&name.text().unwrap_or_default())) {
             let mut below = 0.0;
             for (edge, cumulative) in pairs(entry(command, "histogram_usec")) {
                 *now.entry(number(edge) as u64).or_default() += number(cumulative) - below;

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::frame::{Panel, Row, bytes, count};
-use super::{Client, Failure, Reading, Reply, ask, bulk, items};
+use super::{Client, Failure, InfoSnapshot, Reply, query, bulk, items};
 
 const TYPES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
 const PAGE_KEYS: &str = "200";
@@ -31,19 +31,19 @@ pub struct Memory {
 }
 
 impl Memory {
-    pub(super) fn sample(&mut self, client: &mut Client, now: &Reading) -> Result<Panel, Failure> {
+    pub(super) fn sample(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<Panel, Failure> {
         let Some((database, keys)) = now.databases().max_by(|a, b| a.1.total_cmp(&b.1)) else {
             *self = Memory::default();
-            return Ok(Panel::saying("No keys"));
+            return Ok(Panel::with_note("No keys"));
         };
         if database != 0 || self.database != 0 {
-            ask(client, &["SELECT", &database.to_string()])?;
+            query(client, &["SELECT", &database.to_string()])?;
         }
         if database != self.database {
             *self = Memory { database, ..Memory::default() };
         }
         if now.text("redis_mode") == "cluster" && now.text("role") == "slave" {
-            ask(client, &["READONLY"])?;
+            query(client, &["READONLY"])?;
         }
         self.read_page(client)?;
         Ok(self.estimate(keys))
@@ -53,7 +53,7 @@ impl Memory {
         let cursor = std::mem::take(&mut self.cursor).to_string();
         let mut page = [Usage::default(); TYPES.len()];
         for (name, usage) in TYPES.into_iter().zip(&mut page) {
-            if let [next, keys] = items(&ask(client, &["SCAN", &cursor, "COUNT", PAGE_KEYS, "TYPE", name])?) {
+            if let [next, keys] = items(&query(client, &["SCAN", &cursor, "COUNT", PAGE_KEYS, "TYPE", name])?) {
                 self.cursor = next.text().and_then(|next| next.parse().ok()).unwrap_or_default();
                 *usage = measure(client, items(keys))?;
             }
@@ -90,7 +90,7 @@ fn measure(client: &mut Client, keys: &[Reply]) -> Result<Usage, Failure> {
     let (mut measured, mut sum) = (0.0_f64, 0.0);
     for key in keys.iter().take(MAX_MEASURED) {
         // The key may have been deleted since the scan.
-        if let Reply::Int(size) = ask(client, &[b"MEMORY".as_slice(), b"USAGE", bulk(key)])? {
+        if let Reply::Int(size) = query(client, &[b"MEMORY".as_slice(), b"USAGE", bulk(key)])? {
             (measured, sum) = (measured + 1.0, sum + size as f64);
         }
     }

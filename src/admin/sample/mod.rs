@@ -17,7 +17,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use self::frame::{Frame, Panel, Point, Row, Topic, printable};
-use self::node::Reading;
+use self::node::InfoSnapshot;
 use super::client::{Client, Info, entry, items, pairs};
 use crate::resp::reply::Reply;
 
@@ -26,21 +26,21 @@ const MAX_ROWS: usize = 8;
 /// The maximum number of samples in the charts.
 const MAX_POINTS: usize = 120;
 /// Every shard takes part in a sample, so the sampling interval is one second per this many shards.
-const CORES_PER_SECOND: usize = 4;
+const SHARDS_PER_SECOND: usize = 4;
 /// The number of missed intervals after which the sampler resets. Otherwise the average over the pause would be shown
 /// as current.
 const MAX_MISSED_SAMPLES: u32 = 15;
 /// The number of samples between refreshes of the client and memory panels.
-const SLOW_TURN: u64 = 5;
+const SLOW_REFRESH_SAMPLES: u64 = 5;
 
 #[derive(Default)]
 pub struct Sampler {
     frame: Frame,
     taken: Option<Instant>,
     samples: u64,
-    before: Option<Reading>,
+    before: Option<InfoSnapshot>,
     latency: latency::Latency,
-    hot: hot::Hot,
+    hot: hot::HotKeySampler,
     clients: clients::Clients,
     clients_panel: Panel,
     memory: memory::Memory,
@@ -50,8 +50,8 @@ pub struct Sampler {
 impl Sampler {
     /// Returns the time to wait between samples.
     pub fn interval(&self) -> Duration {
-        let shards = self.before.as_ref().map_or(0, |reading| reading.cores().count());
-        Duration::from_secs(shards.div_ceil(CORES_PER_SECOND).max(1) as u64)
+        let shards = self.before.as_ref().map_or(0, |reading| reading.shards().count());
+        Duration::from_secs(shards.div_ceil(SHARDS_PER_SECOND).max(1) as u64)
     }
 
     /// Returns the current frame, querying the node if the interval has passed. Rates appear from the second sample.
@@ -62,35 +62,35 @@ impl Sampler {
             Some(age) if age > self.interval() * MAX_MISSED_SAMPLES => *self = Sampler::default(),
             Some(_) | None => {}
         }
-        let info = ask(client, &["INFO", "server", "clients", "memory", "stats", "replication", "keyspace", "shards"]);
-        match refusal(info)? {
-            Ok(info) => self.update(client, Reading::of(&Info::of(info)?))?,
+        let info = query(client, &["INFO", "server", "clients", "memory", "stats", "replication", "keyspace", "shards"]);
+        match split_failure(info)? {
+            Ok(info) => self.update(client, InfoSnapshot::of(&Info::of(info)?))?,
             Err(reason) => {
                 *self = Sampler::default();
-                self.frame.facts.push(reason);
+                self.frame.summary.push(reason);
             }
         }
         self.taken = Some(Instant::now());
         Ok(&self.frame)
     }
 
-    fn update(&mut self, client: &mut Client, now: Reading) -> io::Result<()> {
+    fn update(&mut self, client: &mut Client, now: InfoSnapshot) -> io::Result<()> {
         if self.before.as_ref().is_some_and(|before| before.text("run_id") != now.text("run_id")) {
             *self = Sampler::default();
         }
         // Count the sample first, so that a reply that breaks the connection does not break the next sample too.
         let turn = self.samples;
         self.samples += 1;
-        if turn == 1 || turn.is_multiple_of(SLOW_TURN) {
+        if turn == 1 || turn.is_multiple_of(SLOW_REFRESH_SAMPLES) {
             self.clients_panel = panel(self.clients.sample(client, &now))?;
         }
-        if turn.is_multiple_of(SLOW_TURN) {
+        if turn.is_multiple_of(SLOW_REFRESH_SAMPLES) {
             self.memory_panel = panel(self.memory.sample(client, &now))?;
         }
-        let hot = refusal(self.hot.sample(client, &now, turn))?;
-        let [keys, slots] = hot.unwrap_or_else(|reason| [Panel::saying(&reason), Panel::saying(reason)]);
+        let hot = split_failure(self.hot.sample(client, &now, turn))?;
+        let [keys, slots] = hot.unwrap_or_else(|reason| [Panel::with_note(&reason), Panel::with_note(reason)]);
         let slow = panel(slow_commands(client, &now))?;
-        let latency = refusal(self.latency.sample(client))?;
+        let latency = split_failure(self.latency.sample(client))?;
 
         let (frame, before) = (&mut self.frame, self.before.as_ref());
         frame.latency_problem = latency.clone().err().unwrap_or_default();
@@ -99,10 +99,10 @@ impl Sampler {
             frame.history.push(Point { unix_ms: (now.unix_seconds() * 1000.0) as u64, operations, latency_us });
             frame.history.drain(..frame.history.len().saturating_sub(MAX_POINTS));
         }
-        frame.facts = node::facts(&now);
-        frame.figures = node::figures(&now, before, latency_us);
+        frame.summary = node::summary(&now);
+        frame.stats = node::stats(&now, before, latency_us);
         frame.panels = vec![
-            (Topic::Cores, node::cores(&now, before)),
+            (Topic::Shards, node::shards(&now, before)),
             (Topic::Replication, node::replication(&now)),
             (Topic::HotKeys, keys),
             (Topic::HotSlots, slots),
@@ -115,14 +115,14 @@ impl Sampler {
     }
 }
 
-fn slow_commands(client: &mut Client, now: &Reading) -> Result<Panel, Failure> {
+fn slow_commands(client: &mut Client, now: &InfoSnapshot) -> Result<Panel, Failure> {
     let row = |entry: &Reply| {
         let [_, time, took, words, ..] = items(entry) else { return None };
         let line = items(words).iter().map(bulk).collect::<Vec<_>>().join(&b' ');
         let ago = frame::age(now.unix_seconds() - number(time));
         Some(Row::new([printable(line), ago, frame::microseconds(number(took))]))
     };
-    let log = ask(client, &["SLOWLOG", "GET", &MAX_ROWS.to_string()])?;
+    let log = query(client, &["SLOWLOG", "GET", &MAX_ROWS.to_string()])?;
     let rows: Vec<Row> = items(&log).iter().filter_map(row).collect();
     Ok(Panel { note: if rows.is_empty() { "The slow log is empty" } else { "newest first" }.into(), rows })
 }
@@ -130,11 +130,11 @@ fn slow_commands(client: &mut Client, now: &Reading) -> Result<Panel, Failure> {
 enum Failure {
     /// An error reply, escaped for printing.
     Refused(String),
-    Lost(io::Error),
+    Disconnected(io::Error),
 }
 
-fn ask<A: AsRef<[u8]>>(client: &mut Client, words: &[A]) -> Result<Reply, Failure> {
-    match client.ask(words).map_err(Failure::Lost)? {
+fn query<A: AsRef<[u8]>>(client: &mut Client, words: &[A]) -> Result<Reply, Failure> {
+    match client.request(words).map_err(Failure::Disconnected)? {
         Reply::Error(reason) => Err(Failure::Refused(printable(reason))),
         reply => Ok(reply),
     }
@@ -142,16 +142,16 @@ fn ask<A: AsRef<[u8]>>(client: &mut Client, words: &[A]) -> Result<Reply, Failur
 
 /// Splits a failure into a connection error (outer), which aborts the sample, and an error reply (inner), which a panel
 /// shows.
-fn refusal<T>(result: Result<T, Failure>) -> io::Result<Result<T, String>> {
+fn split_failure<T>(result: Result<T, Failure>) -> io::Result<Result<T, String>> {
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(Failure::Refused(reason)) => Ok(Err(reason)),
-        Err(Failure::Lost(error)) => Err(error),
+        Err(Failure::Disconnected(error)) => Err(error),
     }
 }
 
 fn panel(result: Result<Panel, Failure>) -> io::Result<Panel> {
-    Ok(refusal(result)?.unwrap_or_else(Panel::saying))
+    Ok(split_failure(result)?.unwrap_or_else(Panel::with_note))
 }
 
 // A part of a reply that is missing or of another type reads as empty or zero.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::frame::{Figure, Panel, Row, age, bytes, count, microseconds, percent, printable, share};
+use super::frame::{Stat, Panel, Row, age, bytes, count, microseconds, percent, printable, share};
 use super::{Fields, Info};
 
 /// The CPU utilization above which a shard is highlighted.
@@ -12,11 +12,11 @@ const SILENT_SECONDS: f64 = 3.0;
 const UNKNOWN: &str = "–";
 
 /// One reply to INFO. Missing fields read as empty or zero.
-pub struct Reading(BTreeMap<String, String>);
+pub struct InfoSnapshot(BTreeMap<String, String>);
 
-impl Reading {
-    pub fn of(info: &Info) -> Reading {
-        Reading(info.fields().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+impl InfoSnapshot {
+    pub fn of(info: &Info) -> InfoSnapshot {
+        InfoSnapshot(info.fields().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
     pub fn text(&self, name: &str) -> &str {
@@ -31,16 +31,16 @@ impl Reading {
         self.number("server_time_usec") / 1e6
     }
 
-    pub(super) fn cores(&self) -> impl Iterator<Item = Fields<'_>> {
+    pub(super) fn shards(&self) -> impl Iterator<Item = Fields<'_>> {
         self.numbered("shard")
     }
 
-    pub fn core_of(&self, slot: u16) -> String {
+    pub fn shard_of(&self, slot: u16) -> String {
         let owner = |run: &str| {
             let (slots, shard) = run.split_once('=')?;
             (slot <= slots.rsplit('-').next()?.parse().ok()?).then(|| shard.to_owned())
         };
-        shown(self.text("slot_map").split(',').find_map(owner), |shard| shard)
+        format_or_dash(self.text("slot_map").split(',').find_map(owner), |shard| shard)
     }
 
     /// Iterates over the databases, giving the index and key count of each.
@@ -50,12 +50,12 @@ impl Reading {
     }
 
     /// Returns the increase of a counter per second.
-    pub fn rate(&self, before: Option<&Reading>, name: &str) -> Option<f64> {
+    pub fn rate(&self, before: Option<&InfoSnapshot>, name: &str) -> Option<f64> {
         self.per_second(before?, self.number(name) - before?.number(name))
     }
 
     /// Converts `growth` to a rate. Returns `None` if the counter was reset or the clock went backwards.
-    fn per_second(&self, before: &Reading, growth: f64) -> Option<f64> {
+    fn per_second(&self, before: &InfoSnapshot, growth: f64) -> Option<f64> {
         let seconds = self.unix_seconds() - before.unix_seconds();
         (seconds > 0.0 && growth >= 0.0).then(|| growth / seconds)
     }
@@ -81,11 +81,11 @@ impl Reading {
     }
 }
 
-pub fn shown<T>(value: Option<T>, format: impl Fn(T) -> String) -> String {
+pub fn format_or_dash<T>(value: Option<T>, format: impl Fn(T) -> String) -> String {
     value.map_or(UNKNOWN.into(), format)
 }
 
-pub fn facts(now: &Reading) -> Vec<String> {
+pub fn summary(now: &InfoSnapshot) -> Vec<String> {
     let facts = [
         format!("{} on port {}", now.role(), now.text("tcp_port")),
         format!("version {}", now.text("basalt_version")),
@@ -95,23 +95,23 @@ pub fn facts(now: &Reading) -> Vec<String> {
     facts.map(printable).into()
 }
 
-pub fn figures(now: &Reading, before: Option<&Reading>, latency_us: Option<[u64; 3]>) -> Vec<Figure> {
+pub fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_us: Option<[u64; 3]>) -> Vec<Stat> {
     let rate = |name| now.rate(before, name);
-    let latency = |rank: usize| shown(latency_us, |bounds| microseconds(bounds[rank] as f64));
+    let latency = |rank: usize| format_or_dash(latency_us, |bounds| microseconds(bounds[rank] as f64));
     let lookups = rate("keyspace_hits").zip(rate("keyspace_misses")).filter(|(hits, misses)| hits + misses > 0.0);
     let limit = now.number("maxmemory");
-    let figure = |label, value, detail| Figure { label, value, detail };
+    let figure = |label, value, detail| Stat { label, value, detail };
     vec![
         figure(
             "Operations/s",
-            shown(rate("total_commands_processed"), count),
-            format!("{}/s out", shown(rate("total_net_output_bytes"), bytes)),
+            format_or_dash(rate("total_commands_processed"), count),
+            format!("{}/s out", format_or_dash(rate("total_net_output_bytes"), bytes)),
         ),
         figure("Latency p99", latency(1), format!("median {}", latency(0))),
         figure(
             "Hit rate",
-            shown(lookups, |(hits, misses)| percent(share(hits, hits + misses))),
-            format!("{} misses/s", shown(rate("keyspace_misses"), count)),
+            format_or_dash(lookups, |(hits, misses)| percent(share(hits, hits + misses))),
+            format!("{} misses/s", format_or_dash(rate("keyspace_misses"), count)),
         ),
         figure(
             "Memory",
@@ -121,7 +121,7 @@ pub fn figures(now: &Reading, before: Option<&Reading>, latency_us: Option<[u64;
         figure(
             "Keys",
             count(now.databases().map(|(_, keys)| keys).sum()),
-            format!("{} evicted/s", shown(rate("evicted_keys"), count)),
+            format!("{} evicted/s", format_or_dash(rate("evicted_keys"), count)),
         ),
         figure(
             "Clients",
@@ -131,19 +131,19 @@ pub fn figures(now: &Reading, before: Option<&Reading>, latency_us: Option<[u64;
     ]
 }
 
-pub fn cores(now: &Reading, before: Option<&Reading>) -> Panel {
+pub fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
     let row = |(index, shard): (usize, Fields<'_>)| {
         let rate = |name| now.per_second(before?, shard.number(name) - before?.line("shard", index)?.number(name));
         let load = rate("cpu_usec").map(|used| share(used, 1e6));
         let (clients, keys) = (count(shard.number("connections")), count(shard.number("keys")));
-        let cells = [index.to_string(), clients, keys, shown(rate("commands"), count), shown(load, percent)];
+        let cells = [index.to_string(), clients, keys, format_or_dash(rate("commands"), count), format_or_dash(load, percent)];
         Row { bar: load.or(Some(0.0)), is_alarming: load > Some(BUSY_SHARE), ..Row::new(cells) }
     };
-    Panel { note: "one thread each".into(), rows: now.cores().enumerate().map(row).collect() }
+    Panel { note: "one thread each".into(), rows: now.shards().enumerate().map(row).collect() }
 }
 
 /// Builds the replication panel: this node, its primary above and its replicas below. No other node is queried.
-pub fn replication(now: &Reading) -> Panel {
+pub fn replication(now: &InfoSnapshot) -> Panel {
     let mut rows = Vec::new();
     let mut unapplied = String::new();
     if now.is_replica() {
@@ -153,10 +153,10 @@ pub fn replication(now: &Reading) -> Panel {
             _ if is_up => "link up",
             _ => "link down",
         };
-        let last_io = shown(is_up.then(|| now.number("master_last_io_seconds_ago")), age);
+        let last_io = format_or_dash(is_up.then(|| now.number("master_last_io_seconds_ago")), age);
         let cells = [address(now.text("master_host"), now.text("master_port")), state.into(), String::new(), last_io];
         rows.push(Row { is_alarming: !is_up, ..Row::new(cells) });
-        unapplied = shown(is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")), bytes);
+        unapplied = format_or_dash(is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")), bytes);
     }
     let depth = rows.len();
     rows.push(Row { depth, ..Row::new(["this node".into(), printable(now.role()), unapplied, String::new()]) });
@@ -165,7 +165,7 @@ pub fn replication(now: &Reading) -> Panel {
         let lag_bytes = is_online.then(|| (now.number("master_repl_offset") - replica.number("offset")).max(0.0));
         let state = if is_online { "online" } else { "syncing" };
         let cells =
-            [address(replica.text("ip"), replica.text("port")), state.into(), shown(lag_bytes, bytes), age(silent)];
+            [address(replica.text("ip"), replica.text("port")), state.into(), format_or_dash(lag_bytes, bytes), age(silent)];
         Row { depth: depth + 1, is_alarming: !is_online || silent > SILENT_SECONDS, ..Row::new(cells) }
     }));
     Panel { note: if rows.len() == 1 { "no replicas" } else { "as this node sees it" }.into(), rows }

@@ -57,7 +57,7 @@ fn first_sample(options: &Options) -> io::Result<(Client, Sampler)> {
     let (mut client, mut sampler) = (options.connect()?, Sampler::default());
     let frame = sampler.sample(&mut client)?;
     if frame.panels.is_empty() {
-        return Err(io::Error::other(frame.facts.concat()));
+        return Err(io::Error::other(frame.summary.concat()));
     }
     Ok((client, sampler))
 }

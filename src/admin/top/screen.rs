@@ -1,6 +1,6 @@
 //! Lays a frame out as lines of text. Every character is one column wide.
 
-use crate::admin::sample::frame::{Figure, Frame, Panel, Row, Topic, count, microseconds, share};
+use crate::admin::sample::frame::{Stat, Frame, Panel, Row, Topic, count, microseconds, share};
 
 const GAP: usize = 3;
 /// The minimum width per panel for a side-by-side layout.
@@ -70,8 +70,8 @@ struct Layout {
 /// the other tables.
 pub fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < COMPACT_BELOW_LINES;
-    let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.facts.join(" · ")), status];
-    lines.extend(figures(&frame.figures, width));
+    let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];
+    lines.extend(stats(&frame.stats, width));
     lines.extend((!is_compact).then(Line::default));
     for row in CHARTS.chunks(panels_across(width)) {
         lines.extend(side_by_side(row, width, |&(name, rank), width| vec![chart(frame, name, rank, width)]));
@@ -93,8 +93,8 @@ fn panels_across(width: usize) -> usize {
     if width >= 2 * MIN_PANEL_WIDTH + GAP { 2 } else { 1 }
 }
 
-fn figures(figures: &[Figure], width: usize) -> Vec<Line> {
-    let block = |figure: &Figure| {
+fn stats(figures: &[Stat], width: usize) -> Vec<Line> {
+    let block = |figure: &Stat| {
         let line = Line::of(Style::Plain, format!("{:13}", figure.label));
         vec![line.and(Style::Bold, format!("{:9}", figure.value)).and(Style::Faint, &figure.detail)]
     };
@@ -145,7 +145,7 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
         let parts = note.chunks(width.max(1)).map(|part| Line::of(Style::Faint, String::from_iter(part)));
         return [title].into_iter().chain(parts).collect();
     }
-    let most_rows = if matches!(topic, Topic::Cores | Topic::Replication) { layout.nodes } else { layout.ranks };
+    let most_rows = if matches!(topic, Topic::Shards | Topic::Replication) { layout.nodes } else { layout.ranks };
     let rows = &panel.rows[..panel.rows.len().min(most_rows)];
     let hidden =
         if rows.len() < panel.rows.len() { format!("{}/{} ", rows.len(), panel.rows.len()) } else { String::new() };

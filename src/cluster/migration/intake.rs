@@ -50,7 +50,7 @@ impl Intake {
         });
         let slot = first.filter(|slot| found.is_ok() && !several && self.slots.contains(*slot));
         let slot = slot.ok_or_else(|| refuse("whose keys are not in one of the imported slots"))?;
-        let lane = &mut self.lanes[slot_map.core_of(slot)];
+        let lane = &mut self.lanes[slot_map.shard_of(slot)];
         lane.bytes += lane.next.push(origin, id, args, Some(slot));
         Ok(())
     }

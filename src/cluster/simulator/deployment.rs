@@ -364,7 +364,7 @@ impl Deployment {
         let copies = match is_loaded {
             Some(is_loaded) => is_loaded,
             // The replica lags by a random number of ticks.
-            None if self.follows(host, primary) => self.world.dice.below(2) == 0,
+            None if self.follows(host, primary) => self.world.rng.below(2) == 0,
             None if self.nodes[primary].is_blank && !self.world.hosts[host].has_chosen_primary => {
                 return self.report(host, true);
             }

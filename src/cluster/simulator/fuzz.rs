@@ -15,24 +15,24 @@ use crate::cluster::wire::{
 use crate::cluster::{Cluster, Event, LinkId};
 use crate::config::Config;
 use crate::slots::{CoreEndpoint, SLOTS};
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 struct Source {
-    dice: Dice,
+    rng: Rng,
     ids: Vec<NodeId>,
 }
 
 impl Source {
     fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
-        choices[self.dice.below(choices.len())].clone()
+        choices[self.rng.below(choices.len())].clone()
     }
 
     fn id(&mut self) -> NodeId {
-        self.ids[self.dice.below(self.ids.len())]
+        self.ids[self.rng.below(self.ids.len())]
     }
 
     fn epoch(&mut self) -> u64 {
-        if self.dice.below(1000) == 0 { MAX_EPOCH } else { self.dice.below(20) as u64 }
+        if self.rng.below(1000) == 0 { MAX_EPOCH } else { self.rng.below(20) as u64 }
     }
 
     fn slots(&mut self) -> Ranges {
@@ -55,7 +55,7 @@ impl Source {
             ping_sent_s: 0,
             pong_received_s: 1,
             address: self.address(),
-            flags: self.dice.below(40) as u16,
+            flags: self.rng.below(40) as u16,
         };
         let cores = vec![CoreEndpoint { port: 1, slots: 0..9 }, CoreEndpoint { port: 2, slots: 9..SLOTS }];
         let (hostname, human_name, client_ipv4) = ("host".into(), "eight-ch".into(), "10.1.1.1".into());
@@ -63,7 +63,7 @@ impl Source {
             gossip: vec![gossip],
             profile: Profile { hostname, human_name, client_ipv4, client_port: 5, cores, ..Profile::default() },
             shard: Some(self.id()),
-            forgotten: (self.dice.below(30) == 0).then(|| (self.id(), self.pick(&[0, u64::MAX]))).into_iter().collect(),
+            forgotten: (self.rng.below(30) == 0).then(|| (self.id(), self.pick(&[0, u64::MAX]))).into_iter().collect(),
             open_slots: Some([(7, (self.pick(&[Direction::Importing, Direction::Migrating]), self.id()))].into()),
         }
     }
@@ -75,15 +75,15 @@ impl Source {
             config_epoch: self.epoch(),
             offset: self.pick(&[0, 1, u64::MAX]),
             slots: self.slots(),
-            primary: Some(self.id()).filter(|id| *id != sender && self.dice.below(2) == 0),
+            primary: Some(self.id()).filter(|id| *id != sender && self.rng.below(2) == 0),
             address: self.address(),
-            flags: self.dice.roll() as u16 | flag::LIGHT_PUBLISH,
+            flags: self.rng.next_u64() as u16 | flag::LIGHT_PUBLISH,
             is_down: false,
-            options: self.dice.roll() as u8 | option::EXTENSIONS,
+            options: self.rng.next_u64() as u8 | option::EXTENSIONS,
             mark: self.pick(&[None, Some(Mark::default())]),
         };
         let payload = Payload { channel: b"channel", message: b"", is_sharded: true };
-        let body = match self.dice.below(16) {
+        let body = match self.rng.below(16) {
             0 => return wire::encode_light(&payload).into(),
             1 => return wire::encode_beat(self.pick(&[0, 1]), 1).into(),
             2 => Body::Publish(payload),
@@ -111,14 +111,14 @@ impl Source {
     fn command(&mut self) -> String {
         let lines = "setslot 7 node ID,setslot 7 importing ID,setslot 7 migrating ID,replicate ID,replicate no one,forget ID,failover,failover takeover,\
                      failover force,delslots 7,addslots 7,flushslots,meet 10.0.0.2 6379,bumpepoch,slots,shards,links,info,replicas ID";
-        let line = if self.dice.below(100) == 0 { "reset" } else { self.pick(&lines.split(',').collect::<Vec<_>>()) };
+        let line = if self.rng.below(100) == 0 { "reset" } else { self.pick(&lines.split(',').collect::<Vec<_>>()) };
         line.replace("ID", &self.id().to_string())
     }
 
     fn damage(&mut self, bytes: &mut [u8]) {
-        for _ in 0..=self.dice.below(3) {
-            let any = self.dice.roll() as u8;
-            bytes[self.dice.below(bytes.len())] = self.pick(&[0, 255, b' ', b'\n', b',', b'9', b'-', any]);
+        for _ in 0..=self.rng.below(3) {
+            let any = self.rng.next_u64() as u8;
+            bytes[self.rng.below(bytes.len())] = self.pick(&[0, 255, b' ', b'\n', b',', b'9', b'-', any]);
         }
     }
 }
@@ -128,9 +128,9 @@ fn nothing_from_outside_breaks_a_machine() {
     for seed in 0..setting("BASALT_CLUSTER_HISTORIES").unwrap_or(20) {
         let mut world = World::new(seed, 2000);
         world.populate(6, 3);
-        let stranger = NodeId::random(&mut world.dice);
+        let stranger = NodeId::random(&mut world.rng);
         let mut source =
-            Source { dice: Dice::new(seed), ids: (0..6).map(|host| world.id(host)).chain([stranger]).collect() };
+            Source { rng: Rng::new(seed), ids: (0..6).map(|host| world.id(host)).chain([stranger]).collect() };
         let mut machine = world.hosts[seed as usize % 6].machine.take().unwrap();
         for step in 0..300 {
             feed(&mut machine, &mut source, LinkId::Incoming(1000 + step));
@@ -156,7 +156,7 @@ fn nothing_from_outside_breaks_a_machine() {
 }
 
 fn feed(machine: &mut Cluster, source: &mut Source, new_link: LinkId) {
-    let (now_ms, sender) = (machine.now() + source.dice.below(100) as u64, source.id());
+    let (now_ms, sender) = (machine.now() + source.rng.below(100) as u64, source.id());
     machine.handle(Event::Woken, now_ms);
     let outgoing = machine
         .table
@@ -168,7 +168,7 @@ fn feed(machine: &mut Cluster, source: &mut Source, new_link: LinkId) {
         machine.handle(Event::Connected { link, own_ip: [10, 0, 0, 1].into(), peer_ip: [10, 0, 0, 2].into() }, now_ms);
     }
     let mut frame = source.frame(sender);
-    match source.dice.below(8) {
+    match source.rng.below(8) {
         0 | 1 => source.damage(&mut frame),
         2 => drop(command(machine, &source.command(), now_ms)),
         3 if machine.take_unsaved() => machine.handle(Event::Saved(true), now_ms),
@@ -201,12 +201,12 @@ fn the_files_of_other_servers_are_read() {
 
 #[test]
 fn ranges_behave_like_a_set() {
-    let mut dice = Dice::new(1);
+    let mut rng = Rng::new(1);
     let mut sets: [(Ranges, BTreeSet<u16>); 2] = Default::default();
     for _ in 0..2000 {
-        let slot = (SLOTS - 70 + dice.below(140) as u16) % SLOTS;
-        let (ranges, set) = &mut sets[dice.below(2)];
-        if dice.below(4) == 0 {
+        let slot = (SLOTS - 70 + rng.below(140) as u16) % SLOTS;
+        let (ranges, set) = &mut sets[rng.below(2)];
+        if rng.below(4) == 0 {
             ranges.remove(slot);
             set.remove(&slot);
         } else {

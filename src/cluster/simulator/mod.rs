@@ -34,16 +34,16 @@ fn random_histories_converge() {
 fn history(seed: u64) {
     let mut world = World::new(seed, 2000);
     world.announces_names = true;
-    world.config.cluster_refused_after = [0, 100][world.dice.below(2)];
-    let shards = 3 + world.dice.below(3);
-    let nodes = 2 * shards + world.dice.below(shards + 1);
+    world.config.cluster_refused_after = [0, 100][world.rng.below(2)];
+    let shards = 3 + world.rng.below(3);
+    let nodes = 2 * shards + world.rng.below(shards + 1);
     world.populate(nodes, shards);
-    world.loss_percent = [0, 2, 20][world.dice.below(3)];
-    world.max_save_ms = [5, 300][world.dice.below(2)];
+    world.loss_percent = [0, 2, 20][world.rng.below(3)];
+    world.max_save_ms = [5, 300][world.rng.below(2)];
     for _ in 0..30 {
         inject_fault(&mut world);
-        let longest_ms = [10, 300, 5000][world.dice.below(3)];
-        let duration_ms = world.dice.below(longest_ms) as u64;
+        let longest_ms = [10, 300, 5000][world.rng.below(3)];
+        let duration_ms = world.rng.below(longest_ms) as u64;
         world.run(duration_ms);
     }
     recover(&mut world);
@@ -52,8 +52,8 @@ fn history(seed: u64) {
 
 fn inject_fault(world: &mut World) {
     let nodes = world.hosts.len();
-    let (host, number) = (world.dice.below(nodes), world.dice.roll());
-    match world.dice.below(14) {
+    let (host, number) = (world.rng.below(nodes), world.rng.next_u64());
+    match world.rng.below(14) {
         0 | 1 => world.kill(host),
         2 | 3 => (0..nodes).for_each(|host| world.start(host)),
         4 => world.rearrange(|index, host| host.side = (number >> (index % 64) & 1) as usize),

@@ -6,7 +6,7 @@
 //! compares the model with real clusters.
 
 use super::{Figures, Traffic};
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 const TICK_MS: u64 = 100;
 const HEADER_BYTES: usize = 2256;
@@ -24,16 +24,16 @@ struct Model {
     killed_ms: Option<u64>,
     reports: Vec<Vec<usize>>,
     traffic: Traffic,
-    dice: Dice,
+    rng: Rng,
 }
 
 /// Returns the mean of several runs, because the times vary.
 pub fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Figures {
     let mut figures = Figures::default();
     for seed in 0..runs {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let pongs =
-            (0..nodes).map(|_| (0..nodes).map(|_| Some(timeout_ms - dice.below(1000) as u64)).collect()).collect();
+            (0..nodes).map(|_| (0..nodes).map(|_| Some(timeout_ms - rng.below(1000) as u64)).collect()).collect();
         let reports = vec![Vec::new(); nodes];
         let mut model = Model {
             timeout_ms,
@@ -42,7 +42,7 @@ pub fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Figures {
             killed_ms: None,
             reports,
             traffic: Traffic::default(),
-            dice,
+            rng,
         };
         model.run_until(|model| model.now_ms >= 4 * timeout_ms);
         model.traffic = Traffic::default();
@@ -83,7 +83,7 @@ impl Model {
         if (self.now_ms / TICK_MS + node as u64).is_multiple_of(10) {
             let known: Vec<usize> =
                 (first..nodes).filter(|peer| *peer != node && self.pongs[node][*peer].is_some()).collect();
-            let sample = (0..5).map(|_| known[self.dice.below(known.len())]);
+            let sample = (0..5).map(|_| known[self.rng.below(known.len())]);
             let stalest = sample.min_by_key(|peer| self.pongs[node][*peer]).unwrap();
             self.exchange(node, stalest);
         }
@@ -108,7 +108,7 @@ impl Model {
         }
         self.report(from, to);
         for _ in 0..entries {
-            let about = (from + 1 + self.dice.below(nodes - 1)) % nodes;
+            let about = (from + 1 + self.rng.below(nodes - 1)) % nodes;
             if let Some(pong_ms) = self.pongs[from][about] {
                 self.pongs[to][about] =
                     Some(self.pongs[to][about].map_or(0, |own_ms| own_ms.max(pong_ms / 1000 * 1000)));

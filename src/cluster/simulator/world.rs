@@ -15,7 +15,7 @@ use crate::cluster::{Action, Cluster, Event, LinkId, Loss, ReplicationState, Req
 use crate::config::Config;
 use crate::resp::{OwnedArgs, Proto, written};
 use crate::slots::{SLOTS, SlotSet};
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 const UNIX_START_MS: u64 = 1_700_000_000_000;
 const RETRANSMIT_MS: u64 = 200;
@@ -95,7 +95,7 @@ pub struct World {
     /// How many slots [`World::populate`] assigns. Fewer slots make histories faster.
     pub slots: u16,
     pub now_ms: u64,
-    pub dice: Dice,
+    pub rng: Rng,
     pub traffic: super::Traffic,
     max_connect_ms: usize,
     queue: BTreeMap<u64, VecDeque<Delivery>>,
@@ -132,7 +132,7 @@ impl World {
             ids: Vec::new(),
             slots: SLOTS,
             now_ms: 0,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             traffic: super::Traffic::default(),
             max_connect_ms: 2,
             queue: BTreeMap::new(),
@@ -144,14 +144,14 @@ impl World {
 
     /// Adds a host whose clock runs up to 2% fast or slow and is up to a minute ahead.
     pub fn add_host(&mut self) -> usize {
-        let (rate, skew_ms) = (980 + self.dice.below(41) as u64, self.dice.below(60_000) as u64);
+        let (rate, skew_ms) = (980 + self.rng.below(41) as u64, self.rng.below(60_000) as u64);
         self.hosts.push(Host { address: self.hosts.len() as u32, offset: 1, rate, skew_ms, ..Host::default() });
         self.hosts.len() - 1
     }
 
     /// Starts a cluster from files. The first hosts are the primaries; host `n` is in shard `n % shards`.
     pub fn populate(&mut self, nodes: usize, shards: usize) {
-        let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::random(&mut self.dice)).collect();
+        let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::random(&mut self.rng)).collect();
         let mut lines = Vec::new();
         for id in &ids {
             let host = self.add_host();
@@ -200,7 +200,7 @@ impl World {
             self.config.cluster_announce_hostname = format!("host-{index}");
         }
         host.machine = Some(
-            Cluster::new(&self.config, host.disk.as_deref(), self.dice.roll(), host.clock_ms(self.now_ms)).unwrap(),
+            Cluster::new(&self.config, host.disk.as_deref(), self.rng.next_u64(), host.clock_ms(self.now_ms)).unwrap(),
         );
         (host.wake_ms, host.is_saving, host.are_writes_paused, host.may_leave) = (u64::MAX, false, false, false);
         (host.delayed, host.dropped, host.has_chosen_primary) = Default::default();
@@ -351,7 +351,7 @@ impl World {
             What::Connect(link) | What::Data(link, _) | What::Lost(link) if !host.links.contains_key(&link) => {}
             What::Connect(link) => self.establish(to, link, from),
             What::Data(link, bytes) => {
-                let cut = if self.loss_percent > 0 { self.dice.below(bytes.len()) } else { 0 };
+                let cut = if self.loss_percent > 0 { self.rng.below(bytes.len()) } else { 0 };
                 for bytes in [&bytes[..cut], &bytes[cut..]].into_iter().filter(|part| !part.is_empty()) {
                     self.tell(to, Event::Received { link, bytes });
                 }
@@ -391,8 +391,8 @@ impl World {
 
     fn transmit(&mut self, from: usize, link: LinkId, what: impl FnOnce(LinkId) -> What) {
         let Some(Some(peer)) = self.hosts[from].links.get_mut(&link) else { return };
-        let mut delay_ms = 1 + self.dice.below(2) as u64;
-        while self.dice.below(100) < self.loss_percent && delay_ms < 16 * RETRANSMIT_MS {
+        let mut delay_ms = 1 + self.rng.below(2) as u64;
+        while self.rng.below(100) < self.loss_percent && delay_ms < 16 * RETRANSMIT_MS {
             delay_ms = 2 * delay_ms + RETRANSMIT_MS;
         }
         peer.arrival_ms = peer.arrival_ms.max(self.now_ms + delay_ms);
@@ -430,7 +430,7 @@ impl World {
         }
         if let Some(text) = text {
             self.hosts[index].is_saving = true;
-            let delay_ms = 1 + self.dice.below(self.max_save_ms) as u64;
+            let delay_ms = 1 + self.rng.below(self.max_save_ms) as u64;
             self.post(delay_ms, index, index, What::Saved(text));
         }
         // A migration takes its epoch without a vote.
@@ -461,7 +461,7 @@ impl World {
             Action::Connect { link, host: name, .. } => {
                 self.hosts[host].links.insert(link, None);
                 if let Some(server) = self.resolve(&name) {
-                    let delay_ms = 1 + self.dice.below(self.max_connect_ms) as u64;
+                    let delay_ms = 1 + self.rng.below(self.max_connect_ms) as u64;
                     self.post(delay_ms, host, server, What::Connect(link));
                 }
             }

@@ -3,7 +3,7 @@
 //! All operations are parsed before the first one runs, so a command with an error changes nothing. The string is also
 //! grown up front to fit the farthest write.
 
-use super::{BAD_OFFSET, BITS_PER_BYTE, check_offset, with_bit};
+use super::{BAD_OFFSET, BITS_PER_BYTE, check_offset, grow_to_include_bit};
 use crate::commands::options::{int, keyword};
 use crate::commands::string::bytes_of;
 use crate::commands::{Ctx, Error, Outcome};
@@ -56,7 +56,7 @@ impl FieldType {
     }
 
     /// Interprets the low bits of `raw` as a value of this type.
-    fn value_of(self, raw: u64) -> i64 {
+    fn decode(self, raw: u64) -> i64 {
         let unused = 64 - self.bits;
         if self.signed { (raw << unused) as i64 >> unused } else { ((raw << unused) >> unused) as i64 }
     }
@@ -67,7 +67,7 @@ impl FieldType {
             return Some(value as i64);
         }
         match overflow {
-            Overflow::Wrap => Some(self.value_of(value as u64)),
+            Overflow::Wrap => Some(self.decode(value as u64)),
             Overflow::Saturate => Some(if value > self.max() { self.max() } else { self.min() } as i64),
             Overflow::Fail => None,
         }
@@ -76,7 +76,7 @@ impl FieldType {
     /// Converts the argument of SET to the input for `fit`. For an unsigned field, a negative value counts as far above
     /// the range. For a signed field, so does a value more than `i64::MAX` below its maximum. Redis saturates this way,
     /// and nodes that run the same commands must end with the same data.
-    fn given(self, value: i64) -> i128 {
+    fn widen_set_value(self, value: i64) -> i128 {
         let too_far_below = self.bits < 64 && self.max() - i128::from(value) > i128::from(i64::MAX);
         if !self.signed || too_far_below { i128::from(value as u64) } else { i128::from(value) }
     }
@@ -92,23 +92,23 @@ enum Action {
 
 /// The keyword that names an [`Action`] in the command.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum ActionKeyword {
     Get,
     Set,
     IncrBy,
 }
 
-impl Word {
-    fn parse(word: &[u8]) -> Option<Word> {
-        const WORDS: [(&[u8], Word); 3] = [(b"get", Word::Get), (b"set", Word::Set), (b"incrby", Word::IncrBy)];
+impl ActionKeyword {
+    fn parse(word: &[u8]) -> Option<ActionKeyword> {
+        const WORDS: [(&[u8], ActionKeyword); 3] = [(b"get", ActionKeyword::Get), (b"set", ActionKeyword::Set), (b"incrby", ActionKeyword::IncrBy)];
         keyword(word, &WORDS)
     }
 
     /// Returns the number of arguments that follow the keyword.
     fn operands(self) -> usize {
         match self {
-            Word::Get => 2,
-            Word::Set | Word::IncrBy => 3,
+            ActionKeyword::Get => 2,
+            ActionKeyword::Set | ActionKeyword::IncrBy => 3,
         }
     }
 }
@@ -161,13 +161,13 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
             i += 2;
             continue;
         }
-        let word = Word::parse(args.get(i)).filter(|word| remaining >= word.operands()).ok_or(Error::Syntax)?;
+        let word = ActionKeyword::parse(args.get(i)).filter(|word| remaining >= word.operands()).ok_or(Error::Syntax)?;
         let kind = FieldType::parse(args.get(i + 1))?;
         let offset = field_offset(ctx, args.get(i + 2), kind)?;
         let action = match word {
-            Word::Get => Action::Get,
-            Word::Set => Action::Set(int(args.get(i + 3))?, overflow),
-            Word::IncrBy => Action::IncrBy(int(args.get(i + 3))?, overflow),
+            ActionKeyword::Get => Action::Get,
+            ActionKeyword::Set => Action::Set(int(args.get(i + 3))?, overflow),
+            ActionKeyword::IncrBy => Action::IncrBy(int(args.get(i + 3))?, overflow),
         };
         operations.push(Operation { kind, offset, action });
         i += 1 + word.operands();
@@ -196,7 +196,7 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation]) -> Outcome {
 }
 
 fn write(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], last_bit: u64) -> Outcome {
-    let (bytes, grown) = with_bit(ctx, key, last_bit)?;
+    let (bytes, grown) = grow_to_include_bit(ctx, key, last_bit)?;
     let mut changes = 0;
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {
@@ -205,7 +205,7 @@ fn write(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], last_bit: u64)
         let (new, reply) = match operation.action {
             Action::Get => (None, Some(old)),
             Action::Set(value, overflow) => {
-                let new = kind.fit(kind.given(value), overflow);
+                let new = kind.fit(kind.widen_set_value(value), overflow);
                 (new, new.map(|_| old))
             }
             Action::IncrBy(increment, overflow) => {
@@ -250,7 +250,7 @@ fn shift(operation: &Operation) -> u32 {
 fn load(bytes: &[u8], operation: &Operation) -> i64 {
     let window =
         window(operation).fold(0_u128, |sum, i| sum << BITS_PER_BYTE | u128::from(bytes.get(i).copied().unwrap_or(0)));
-    operation.kind.value_of((window >> shift(operation)) as u64)
+    operation.kind.decode((window >> shift(operation)) as u64)
 }
 
 /// Writes the field, which must lie within `bytes`.
@@ -309,7 +309,7 @@ mod tests {
             value: u64,
         ) {
             let kind = FieldType { signed, bits: bits + u32::from(signed) };
-            let value = kind.value_of(value);
+            let value = kind.decode(value);
             let operation = Operation { kind, offset, action: Action::Get };
             let before = bytes.clone();
             store(&mut bytes, &operation, value);

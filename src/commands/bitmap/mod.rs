@@ -37,8 +37,8 @@ fn check_offset(ctx: &Ctx<'_>, offset: i64) -> Result<u64, Error> {
 
 /// Grows or creates the string at `key` so that it contains the bit at `offset`. Returns the string and whether it
 /// grew.
-fn with_bit<'c>(ctx: &'c mut Ctx<'_>, key: &[u8], offset: u64) -> Result<(&'c mut [u8], bool), Error> {
-    let old_len = ctx.keys.string_to_change(key)?.map_or(0, len_of);
+fn grow_to_include_bit<'c>(ctx: &'c mut Ctx<'_>, key: &[u8], offset: u64) -> Result<(&'c mut [u8], bool), Error> {
+    let old_len = ctx.keys.string_for_write(key)?.map_or(0, len_of);
     let bytes = ctx.keys.string_bytes_mut(key, (offset / BITS_PER_BYTE) as usize + 1)?;
     let grown = bytes.len() > old_len;
     Ok((bytes, grown))
@@ -68,7 +68,7 @@ pub fn setbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         _ => return Err(Error::text("ERR bit is not an integer or out of range")),
     };
     let (byte, mask) = position(offset);
-    let (bytes, grown) = with_bit(ctx, args.get(1), offset)?;
+    let (bytes, grown) = grow_to_include_bit(ctx, args.get(1), offset)?;
     let was_on = bytes[byte] & mask != 0;
     bytes[byte] = if on { bytes[byte] | mask } else { bytes[byte] & !mask };
     if grown || was_on != on {

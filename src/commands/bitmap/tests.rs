@@ -34,7 +34,7 @@ fn changes_are_counted_as_redis_counts_them() {
 
 /// As in Redis, the value grows even for fields that end up not being written. Only the growth must be propagated.
 #[test]
-fn a_value_that_grows_does_so_on_replicas() {
+fn growth_of_a_value_is_propagated() {
     let mut node = Node::new();
     node.run("set k 46");
     let grows = "bitfield k overflow fail incrby u8 3000 -1";
@@ -47,7 +47,7 @@ fn a_value_that_grows_does_so_on_replicas() {
 }
 
 #[test]
-fn bits_are_counted_from_a_start_on() {
+fn bitcount_accepts_a_start_without_an_end() {
     let mut node = Node::new();
     node.run("set k foobar");
     for (line, count) in

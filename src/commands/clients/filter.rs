@@ -15,7 +15,7 @@ use crate::types::numbers::parse_i64;
 const ABSENT_FLAGS: &[u8] = b"IiE";
 
 /// The server state that filter values are validated against.
-pub struct Existing<'a> {
+pub struct FilterContext<'a> {
     pub databases: usize,
     pub is_user: &'a dyn Fn(&[u8]) -> bool,
 }
@@ -46,7 +46,7 @@ impl Filter {
     }
 
     /// Returns the filter, and the values of `ID` in argument order.
-    pub fn parse(args: &Args<'_>, of: Subcommand, existing: &Existing<'_>) -> Result<(Filter, Vec<i64>), Error> {
+    pub fn parse(args: &Args<'_>, of: Subcommand, existing: &FilterContext<'_>) -> Result<(Filter, Vec<i64>), Error> {
         let mut filter = Filter { skip_me: of == Subcommand::Kill, ..Filter::default() };
         let mut at = 2;
         while at < args.len() {
@@ -121,7 +121,7 @@ enum Condition {
 
 impl Condition {
     /// Parses one filter. `option` must be in lower case.
-    fn parse(option: &[u8], value: &[u8], existing: &Existing<'_>) -> Result<Condition, Error> {
+    fn parse(option: &[u8], value: &[u8], existing: &FilterContext<'_>) -> Result<Condition, Error> {
         let is_flag = |letter| ClientFlags::is_letter(letter) || ABSENT_FLAGS.contains(&letter);
         let is_capability = |letter| letter == b'r';
         Ok(match option {

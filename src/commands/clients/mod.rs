@@ -10,7 +10,7 @@ mod select;
 mod tests;
 mod tracking;
 
-pub use filter::Existing;
+pub use filter::FilterContext;
 pub use info::{ClientFlags, ClientInfo, ClientType, Events};
 pub use select::{KillForm, KillRequest, ListRequest};
 pub use tracking::{
@@ -140,14 +140,14 @@ impl UnblockRequest {
 }
 
 /// Accepts only printable ASCII without spaces, so that a line of CLIENT LIST can be split at spaces.
-fn attribute(value: &[u8]) -> Option<String> {
+fn parse_attribute(value: &[u8]) -> Option<String> {
     let plain = value.iter().all(|byte| (b'!'..=b'~').contains(byte));
     if plain { String::from_utf8(value.to_vec()).ok() } else { None }
 }
 
 /// Parses a client name for CLIENT SETNAME and HELLO. An empty name removes the current one.
 pub fn parse_name(name: &[u8]) -> Result<String, Error> {
-    attribute(name).ok_or(Error::text("ERR Client names cannot contain spaces, newlines or special characters."))
+    parse_attribute(name).ok_or(Error::text("ERR Client names cannot contain spaces, newlines or special characters."))
 }
 
 /// CLIENT SETINFO; an empty value removes the attribute.
@@ -168,7 +168,7 @@ impl SetInfo {
             return Err(Error::concat(&[b"ERR Unrecognized option '", c_string(option), b"'"]));
         };
         let refused = [b"ERR ", c_string(option), b" cannot contain spaces, newlines or special characters."];
-        attribute(value).map(set).ok_or_else(|| Error::concat(&refused))
+        parse_attribute(value).map(set).ok_or_else(|| Error::concat(&refused))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Selects the clients that CLIENT LIST shows and CLIENT KILL closes.
 
 use super::ClientInfo;
-use super::filter::{Existing, Filter, Subcommand};
+use super::filter::{FilterContext, Filter, Subcommand};
 use crate::commands::Error;
 use crate::resp::{Args, Writer};
 
@@ -15,7 +15,7 @@ pub struct ListRequest {
 
 impl ListRequest {
     /// Parses the arguments of CLIENT LIST.
-    pub fn parse(args: &Args<'_>, existing: &Existing<'_>) -> Result<ListRequest, Error> {
+    pub fn parse(args: &Args<'_>, existing: &FilterContext<'_>) -> Result<ListRequest, Error> {
         Filter::parse(args, Subcommand::List, existing).map(|(filter, ids)| ListRequest { filter, ids })
     }
 
@@ -58,7 +58,7 @@ pub struct KillRequest {
 
 impl KillRequest {
     /// Parses the arguments of CLIENT KILL.
-    pub fn parse(args: &Args<'_>, existing: &Existing<'_>) -> Result<KillRequest, Error> {
+    pub fn parse(args: &Args<'_>, existing: &FilterContext<'_>) -> Result<KillRequest, Error> {
         match args.len() {
             ..3 => Err(Error::Syntax),
             3 => Ok(KillRequest { form: KillForm::Old, filter: Filter::of_address(args.get(2)) }),

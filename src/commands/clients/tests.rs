@@ -4,7 +4,7 @@
 use super::*;
 use crate::resp::{OwnedArgs, written};
 
-const EXISTING: Existing<'static> = Existing { databases: 16, is_user: &|user| user == b"default" };
+const EXISTING: FilterContext<'static> = FilterContext { databases: 16, is_user: &|user| user == b"default" };
 
 pub fn args(words: &[&str]) -> OwnedArgs {
     words.iter().collect()
@@ -26,7 +26,7 @@ fn client(id: u64) -> ClientInfo {
 }
 
 #[test]
-fn a_line_is_that_of_valkey_with_our_field_behind() {
+fn a_line_has_valkey_fields_followed_by_shard() {
     let client = ClientInfo {
         fd: 7,
         age: 10,
@@ -74,7 +74,7 @@ fn list_requests() {
 }
 
 #[test]
-fn lists_are_by_age_or_as_asked() {
+fn lists_are_ordered_by_age_or_by_requested_ids() {
     let ids = |filters: &[&str]| {
         let words = args(&[&["client", "list"], filters].concat());
         let request = ListRequest::parse(&words.args(), &EXISTING).unwrap();

@@ -115,8 +115,8 @@ impl Options {
             (true, false, false) => Ok(Mode::Broadcast),
             (true, _, _) => Err(Error::text("ERR OPTIN and OPTOUT are not compatible with BCAST")),
             (false, true, true) => Err(Error::text("ERR You can't specify both OPTIN mode and OPTOUT mode")),
-            (false, true, false) if before == Some(Mode::OptOut) => Err(OTHER_OPT),
-            (false, false, true) if before == Some(Mode::OptIn) => Err(OTHER_OPT),
+            (false, true, false) if before == Some(Mode::OptOut) => Err(OPT_MODE_CONFLICT),
+            (false, false, true) if before == Some(Mode::OptIn) => Err(OPT_MODE_CONFLICT),
             (false, true, false) => Ok(Mode::OptIn),
             (false, false, true) => Ok(Mode::OptOut),
             (false, false, false) => Ok(Mode::Reads),
@@ -160,7 +160,7 @@ fn first_overlap<'a>(known: impl Iterator<Item = &'a Vec<u8>>, new: &'a [Vec<u8>
     (first != KNOWN).then_some(first)
 }
 
-const OTHER_OPT: Error = Error::text(
+const OPT_MODE_CONFLICT: Error = Error::text(
     "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
      and then re-enabling it with a different mode.",
 );
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_before_a_mistake() {
+    fn redirect_is_parsed_before_a_later_error() {
         let parse = |words: &[&str]| TrackingRequest::parse(&args(words).args());
         let request = parse(&["client", "tracking", "on", "redirect", "7", "foo"]);
         assert_eq!((request.redirect, request.wanted), (Some(7), Err(Error::Syntax)));
@@ -294,7 +294,7 @@ mod tests {
     proptest! {
         /// Checks the result against a naive pairwise comparison.
         #[test]
-        fn the_first_overlap(
+        fn first_overlap_matches_pairwise_comparison(
             known in prop::collection::btree_set("[ab]{0,4}", 0..4),
             new in prop::collection::vec("[abc]{0,4}", 0..6),
         ) {
@@ -318,17 +318,17 @@ mod tests {
         let mut optin = on("optin", None).unwrap();
         assert_eq!(say("foo", Some(&mut optin)).unwrap_err(), "ERR syntax error");
         assert!(say("no", Some(&mut optin)).unwrap_err().starts_with("ERR CLIENT CACHING NO is only valid"));
-        assert!(!optin.remembers());
+        assert!(!optin.tracks_reads());
         say("YES", Some(&mut optin)).unwrap();
-        assert!(optin.remembers());
+        assert!(optin.tracks_reads());
         let mut reads = on("", Some(&optin)).unwrap();
         assert!(say("yes", Some(&mut reads)).unwrap_err().starts_with("ERR CLIENT CACHING YES is only valid"));
         let optout = on("optout", Some(&reads)).unwrap();
-        assert!(!optout.remembers(), "the earlier CACHING still applies to the next command");
+        assert!(!optout.tracks_reads(), "the earlier CACHING still applies to the next command");
     }
 
     #[test]
-    fn what_is_told() {
+    fn tracking_state_is_reported() {
         assert_eq!(
             written(Proto::Resp3, |out| write_tracking_info(out, None)),
             "%3\r\n$5\r\nflags\r\n~1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n"

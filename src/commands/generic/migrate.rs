@@ -86,7 +86,7 @@ pub fn single_key(args: &Args<'_>) -> Option<KeyRange> {
 /// Returns the keys after KEYS.
 pub fn listed_keys(args: &Args<'_>) -> Option<KeyRange> {
     let Clause::Keys(keys) = clauses(args).last()? else { return None };
-    KeyRange::row(keys).filter(|_| args.get(KEY).is_empty())
+    KeyRange::consecutive(keys).filter(|_| args.get(KEY).is_empty())
 }
 
 /// Returns the indices of credentials, and of arguments that may be misplaced credentials, in ascending order.

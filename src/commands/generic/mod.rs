@@ -10,7 +10,7 @@ pub mod migrate;
 mod transfer;
 
 pub use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};
-pub use transfer::{copied_to, copy, dump, restore};
+pub use transfer::{copy_destination_db, copy, dump, restore};
 
 use super::options::{database, int};
 use super::{Ctx, Error, Outcome, introspect, table};
@@ -65,7 +65,7 @@ pub fn type_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// RENAME key newkey
 pub fn rename(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
-    require(ctx, from)?;
+    require_key(ctx, from)?;
     // Removes the destination first if it has expired.
     ctx.keys.kind(to);
     move_value(ctx, from, to);
@@ -76,7 +76,7 @@ pub fn rename(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// RENAMENX key newkey
 pub fn renamenx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
-    require(ctx, from)?;
+    require_key(ctx, from)?;
     let free = ctx.keys.kind(to).is_none();
     if free {
         move_value(ctx, from, to);
@@ -85,7 +85,7 @@ pub fn renamenx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn require(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+fn require_key(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     ctx.keys.kind(key).map(|_| ()).ok_or(Error::NoSuchKey)
 }
 
@@ -103,7 +103,7 @@ fn move_value(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) {
 }
 
 /// Returns the destination database of a MOVE.
-pub fn moved_to(args: &Args<'_>) -> Option<usize> {
+pub fn move_destination_db(args: &Args<'_>) -> Option<usize> {
     database(usize::MAX, args.get(2)).ok()
 }
 
@@ -127,7 +127,7 @@ pub fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Replies with the value that `reply` derives from the key's metadata, or null if the key does not exist.
-fn object(ctx: &mut Ctx<'_>, args: &Args<'_>, reply: impl FnOnce(&mut Ctx<'_>, Meta) -> Outcome) -> Outcome {
+fn reply_with_metadata(ctx: &mut Ctx<'_>, args: &Args<'_>, reply: impl FnOnce(&mut Ctx<'_>, Meta) -> Outcome) -> Outcome {
     match ctx.keys.meta(args.get(2)) {
         Some(meta) => reply(ctx, meta),
         None => {
@@ -139,7 +139,7 @@ fn object(ctx: &mut Ctx<'_>, args: &Args<'_>, reply: impl FnOnce(&mut Ctx<'_>, M
 
 /// OBJECT ENCODING key
 pub fn object_encoding(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    object(ctx, args, |ctx, meta| {
+    reply_with_metadata(ctx, args, |ctx, meta| {
         ctx.out.bulk_str(meta.encoding);
         Ok(())
     })
@@ -147,8 +147,8 @@ pub fn object_encoding(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// OBJECT FREQ key
 pub fn object_freq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    object(ctx, args, |ctx, meta| {
-        if !ctx.keys.counts_frequency() {
+    reply_with_metadata(ctx, args, |ctx, meta| {
+        if !ctx.keys.is_lfu() {
             return Err(Error::text(
                 "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching \
                  between policies at runtime LRU and LFU data will take some time to adjust.",
@@ -161,8 +161,8 @@ pub fn object_freq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// OBJECT IDLETIME key
 pub fn object_idletime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    object(ctx, args, |ctx, meta| {
-        if ctx.keys.counts_frequency() {
+    reply_with_metadata(ctx, args, |ctx, meta| {
+        if ctx.keys.is_lfu() {
             return Err(Error::text(
                 "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between \
                  policies at runtime LRU and LFU data will take some time to adjust.",
@@ -175,7 +175,7 @@ pub fn object_idletime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// OBJECT REFCOUNT key. Always replies 1, because keys never share values.
 pub fn object_refcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    object(ctx, args, |ctx, _| {
+    reply_with_metadata(ctx, args, |ctx, _| {
         ctx.out.int(1);
         Ok(())
     })
@@ -197,7 +197,7 @@ pub fn memory_usage(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             return Err(Error::Syntax);
         }
     }
-    object(ctx, args, |ctx, meta| {
+    reply_with_metadata(ctx, args, |ctx, meta| {
         ctx.out.int(meta.bytes as i64);
         Ok(())
     })

@@ -57,7 +57,7 @@ fn changes_are_counted_as_redis_counts_them() {
 }
 
 #[test]
-fn keys_end_when_their_time_has_come() {
+fn keys_expire_at_their_deadline() {
     let mut node = Node::new();
     check(
         &mut node,
@@ -102,7 +102,7 @@ fn keys_end_when_their_time_has_come() {
 }
 
 #[test]
-fn an_expired_key_in_another_database_is_in_nobodys_way() {
+fn an_expired_key_in_another_database_counts_as_absent() {
     let mut node = Node::new();
     node.db = 3;
     node.run("set k old px 10");
@@ -129,7 +129,7 @@ fn the_farthest_expiry() {
 }
 
 #[test]
-fn access_of_keys_is_told_as_the_policy_counts_it() {
+fn access_metadata_follows_the_eviction_policy() {
     let mut node = Node::new();
     node.run("set k v");
     node.now_ms += 7_900;
@@ -174,7 +174,7 @@ fn memory_usage_covers_key_and_value() {
 
 /// The expected payloads come from redis-server 7.0.15.
 #[test]
-fn dumps_are_those_of_redis() {
+fn dumps_match_redis() {
     let mut node = Node::new();
     for (value, payload) in [
         ("hello", &b"\x00\x05hello\n\x00cr\xdfve4 \n"[..]),
@@ -220,7 +220,7 @@ fn restoring_counts_what_it_changed() {
 /// A replica may apply the stream late. An expiry that has passed since then must not remove the key, because it did
 /// not on the primary.
 #[test]
-fn what_comes_late_from_a_primary_removes_nothing_by_time() {
+fn past_expiries_from_a_primary_do_not_remove_keys() {
     let mut node = Node::new();
     node.run("set a 1");
     node.run("set b 2");

@@ -3,16 +3,16 @@
 use super::SAME_OBJECT;
 use crate::commands::options::{database, int};
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, Taken};
+use crate::keyspace::{EventClass, DetachedValue};
 use crate::rdb;
 use crate::resp::Args;
 
 /// How far BITFIELD can extend a string past the maximum length, with a field that starts at its end.
-const BEYOND_LONGEST_BYTES: u64 = 8;
+const MAX_BITFIELD_OVERHANG_BYTES: u64 = 8;
 
 /// The policy for a destination key that already exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Existing {
+enum IfExists {
     Keep,
     /// REPLACE
     Replace,
@@ -25,7 +25,7 @@ pub fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if target == ctx.keys.db() && from == to {
         return Err(SAME_OBJECT);
     }
-    let copies = ctx.keys.touch(from) && (ctx.keys.in_db(target).kind(to).is_none() || existing == Existing::Replace);
+    let copies = ctx.keys.touch(from) && (ctx.keys.in_db(target).kind(to).is_none() || existing == IfExists::Replace);
     let copied = if copies { ctx.keys.copy(from) } else { None };
     ctx.out.int(copied.is_some() as i64);
     if let Some(copied) = copied {
@@ -38,16 +38,16 @@ pub fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Returns the destination database of a COPY that runs in database `db`.
-pub fn copied_to(args: &Args<'_>, db: usize) -> usize {
+pub fn copy_destination_db(args: &Args<'_>, db: usize) -> usize {
     copy_options(usize::MAX, db, args).map_or(db, |(target, _)| target)
 }
 
-fn copy_options(databases: usize, db: usize, args: &Args<'_>) -> Result<(usize, Existing), Error> {
-    let (mut target, mut existing) = (db, Existing::Keep);
+fn copy_options(databases: usize, db: usize, args: &Args<'_>) -> Result<(usize, IfExists), Error> {
+    let (mut target, mut existing) = (db, IfExists::Keep);
     let mut i = 3;
     while i < args.len() {
         if args.is(i, "replace") {
-            existing = Existing::Replace;
+            existing = IfExists::Replace;
         } else if args.is(i, "db") && i + 1 < args.len() {
             target = database(databases, args.get(i + 1))?;
             i += 1;
@@ -81,7 +81,7 @@ enum Access {
 }
 
 struct RestoreOptions {
-    existing: Existing,
+    existing: IfExists,
     /// ABSTTL
     ttl_is_absolute: bool,
     access: Access,
@@ -89,19 +89,19 @@ struct RestoreOptions {
 
 impl RestoreOptions {
     fn parse(args: &Args<'_>) -> Result<RestoreOptions, Error> {
-        let mut options = RestoreOptions { existing: Existing::Keep, ttl_is_absolute: false, access: Access::Now };
+        let mut options = RestoreOptions { existing: IfExists::Keep, ttl_is_absolute: false, access: Access::Now };
         let mut i = 4;
         while i < args.len() {
-            i += options.take(args, i)?;
+            i += options.parse_option(args, i)?;
         }
         Ok(options)
     }
 
     /// Parses the option at argument `i`. Returns the number of arguments it consumes.
-    fn take(&mut self, args: &Args<'_>, i: usize) -> Result<usize, Error> {
+    fn parse_option(&mut self, args: &Args<'_>, i: usize) -> Result<usize, Error> {
         let number = args.opt(i + 1);
         match (self.access, number) {
-            _ if args.is(i, "replace") => self.existing = Existing::Replace,
+            _ if args.is(i, "replace") => self.existing = IfExists::Replace,
             _ if args.is(i, "absttl") => self.ttl_is_absolute = true,
             (Access::Now | Access::IdleSeconds(_), Some(number)) if args.is(i, "idletime") => {
                 let seconds = u64::try_from(int(number)?);
@@ -146,11 +146,11 @@ fn propagate_restore(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &RestoreOption
 pub fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = RestoreOptions::parse(args)?;
-    if options.existing == Existing::Keep && ctx.keys.kind(key).is_some() {
+    if options.existing == IfExists::Keep && ctx.keys.kind(key).is_some() {
         return Err(Error::text("BUSYKEY Target key name already exists."));
     }
     let ttl_ms = u64::try_from(int(args.get(2))?).map_err(|_| Error::text("ERR Invalid TTL value, must be >= 0"))?;
-    let longest = ctx.max_bulk_bytes + BEYOND_LONGEST_BYTES;
+    let longest = ctx.max_bulk_bytes + MAX_BITFIELD_OVERHANG_BYTES;
     let completed = if ctx.keys.is_from_primary() { rdb::add_missing_checksum(args.get(3)) } else { None };
     let payload = completed.as_deref().unwrap_or(args.get(3));
     ctx.keys.count_checked_payload();
@@ -165,7 +165,7 @@ pub fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         ctx.changed(removed as u64);
     } else {
-        ctx.keys.put(key, Taken { value, raw: false, expire_at_ms });
+        ctx.keys.put(key, DetachedValue { value, raw: false, expire_at_ms });
         match options.access {
             Access::Now => {}
             Access::IdleSeconds(seconds) => ctx.keys.set_idle_ms(key, seconds.saturating_mul(1000)),

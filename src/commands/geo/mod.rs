@@ -6,7 +6,7 @@
 mod search;
 
 pub use search::{georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore};
-pub use search::{stored_by_member, stored_by_radius};
+pub use search::{georadiusbymember_store_key, georadius_store_key};
 
 use super::zset::{Conditions, Pairs, add, lookup};
 use super::{Ctx, Error, Outcome};

@@ -8,10 +8,10 @@ use super::{point, unit, write_distance, write_point};
 use crate::commands::error::c_string;
 use crate::commands::keys::KeyRange;
 use crate::commands::options::int;
-use crate::commands::zset::{Collected, lookup, store};
+use crate::commands::zset::{MemberList, lookup, store};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::{Args, Writer};
-use crate::types::geo::{Figure, Point, Unit};
+use crate::types::geo::{GeoShape, Point, Unit};
 use crate::types::numbers::parse_f64;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::zset::{ScoreBound, ZsetRef};
@@ -20,7 +20,7 @@ const NO_SUCH_MEMBER: Error = Error::text("ERR could not decode requested zset m
 
 /// How a command specifies the centre and shape of the search area.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReplyFields {
+enum SearchSyntax {
     /// Longitude, latitude and radius as positional arguments.
     Radius,
     /// A member and a radius as positional arguments.
@@ -48,45 +48,45 @@ enum Order {
 /// The centre of the search area.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Centre {
-    Unsaid,
+    Unspecified,
     Place(Point),
     Member(Point),
     /// FROMMEMBER was given, but the key does not exist.
-    Nowhere,
+    MissingKey,
 }
 
 impl Centre {
     fn point(self) -> Option<Point> {
         match self {
             Centre::Place(point) | Centre::Member(point) => Some(point),
-            Centre::Unsaid | Centre::Nowhere => None,
+            Centre::Unspecified | Centre::MissingKey => None,
         }
     }
 }
 
 /// The STORE or STOREDIST option of a GEORADIUS command.
-struct Stored {
+struct StoreOption {
     /// Index of the destination key argument.
     key: usize,
     /// STOREDIST
     distances: bool,
 }
 
-impl Stored {
+impl StoreOption {
     /// Returns the last STORE or STOREDIST option at or after argument `options`.
-    fn find(args: &Args<'_>, options: usize) -> Option<Stored> {
+    fn find(args: &Args<'_>, options: usize) -> Option<StoreOption> {
         let (mut found, mut at) = (None, options);
         while at < args.len() {
-            let named = Stored::named_at(args, at);
+            let named = StoreOption::parse_at(args, at);
             at += if named.is_some() || is_count(args, at) { 2 } else { 1 };
             found = named.or(found);
         }
         found
     }
 
-    fn named_at(args: &Args<'_>, at: usize) -> Option<Stored> {
+    fn parse_at(args: &Args<'_>, at: usize) -> Option<StoreOption> {
         let distances = args.is(at, "storedist");
-        (at + 1 < args.len() && (distances || args.is(at, "store"))).then_some(Stored { key: at + 1, distances })
+        (at + 1 < args.len() && (distances || args.is(at, "store"))).then_some(StoreOption { key: at + 1, distances })
     }
 }
 
@@ -101,19 +101,19 @@ const RADIUS_OPTIONS: usize = 6;
 const MEMBER_OPTIONS: usize = 5;
 
 /// Returns the destination key of GEORADIUS.
-pub fn stored_by_radius(args: &Args<'_>) -> Option<KeyRange> {
-    Stored::find(args, RADIUS_OPTIONS).map(|stored| KeyRange::one(stored.key))
+pub fn georadius_store_key(args: &Args<'_>) -> Option<KeyRange> {
+    StoreOption::find(args, RADIUS_OPTIONS).map(|stored| KeyRange::one(stored.key))
 }
 
 /// Returns the destination key of GEORADIUSBYMEMBER.
-pub fn stored_by_member(args: &Args<'_>) -> Option<KeyRange> {
-    Stored::find(args, MEMBER_OPTIONS).map(|stored| KeyRange::one(stored.key))
+pub fn georadiusbymember_store_key(args: &Args<'_>) -> Option<KeyRange> {
+    StoreOption::find(args, MEMBER_OPTIONS).map(|stored| KeyRange::one(stored.key))
 }
 
 /// The parsed arguments of a search.
 struct Request<'a> {
     centre: Centre,
-    figure: Option<(Figure, Unit)>,
+    figure: Option<(GeoShape, Unit)>,
     with_distance: bool,
     with_hash: bool,
     with_coordinates: bool,
@@ -133,21 +133,21 @@ fn length(arg: &[u8], what: &str) -> Result<f64, Error> {
 }
 
 /// Parses a radius and its unit.
-fn circle(args: &Args<'_>, at: usize) -> Result<(Figure, Unit), Error> {
+fn circle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
     let radius = length(args.get(at), "radius")?;
     if radius < 0.0 {
         return Err(Error::text("ERR radius cannot be negative"));
     }
-    Ok((Figure::Circle { radius }, unit(args.get(at + 1))?))
+    Ok((GeoShape::Circle { radius }, unit(args.get(at + 1))?))
 }
 
 /// Parses a width, a height and their unit.
-fn rectangle(args: &Args<'_>, at: usize) -> Result<(Figure, Unit), Error> {
+fn rectangle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
     let (width, height) = (length(args.get(at), "width")?, length(args.get(at + 1), "height")?);
     if width < 0.0 || height < 0.0 {
         return Err(Error::text("ERR height or width cannot be negative"));
     }
-    Ok((Figure::Box { width, height }, unit(args.get(at + 2))?))
+    Ok((GeoShape::Box { width, height }, unit(args.get(at + 2))?))
 }
 
 /// Returns the location of a member.
@@ -158,12 +158,12 @@ fn place(set: ZsetRef<'_>, member: &[u8]) -> Result<Point, Error> {
 impl<'a> Request<'a> {
     fn parse(
         args: &Args<'a>,
-        form: ReplyFields,
+        form: SearchSyntax,
         target: Target,
         set: Option<ZsetRef<'_>>,
     ) -> Result<Request<'a>, Error> {
         let mut request = Request {
-            centre: Centre::Unsaid,
+            centre: Centre::Unspecified,
             figure: None,
             with_distance: false,
             with_hash: false,
@@ -174,16 +174,16 @@ impl<'a> Request<'a> {
             store: (target == Target::First).then(|| args.get(1)),
             stores_distance: false,
         };
-        let mut at = request.fixed(args, form, target, set)?;
+        let mut at = request.parse_positional(args, form, target, set)?;
         if target == Target::Option
-            && let Some(stored) = Stored::find(args, at)
+            && let Some(stored) = StoreOption::find(args, at)
         {
             (request.store, request.stores_distance) = (Some(args.get(stored.key)), stored.distances);
         }
         while at < args.len() {
-            at += match request.take_common(args, at)? {
-                0 if form == ReplyFields::Search => request.take_of_search(args, at, target, set)?,
-                0 if target == Target::Option && Stored::named_at(args, at).is_some() => 2,
+            at += match request.parse_common_option(args, at)? {
+                0 if form == SearchSyntax::Search => request.parse_geosearch_option(args, at, target, set)?,
+                0 if target == Target::Option && StoreOption::parse_at(args, at).is_some() => 2,
                 0 => return Err(Error::Syntax),
                 taken => taken,
             };
@@ -193,23 +193,23 @@ impl<'a> Request<'a> {
     }
 
     /// Parses the positional arguments. Returns the index of the first option.
-    fn fixed(
+    fn parse_positional(
         &mut self,
         args: &Args<'a>,
-        form: ReplyFields,
+        form: SearchSyntax,
         target: Target,
         set: Option<ZsetRef<'_>>,
     ) -> Result<usize, Error> {
         match (form, set) {
-            (ReplyFields::Search, _) => return Ok(if target == Target::First { 3 } else { 2 }),
-            (ReplyFields::Radius, _) => {
+            (SearchSyntax::Search, _) => return Ok(if target == Target::First { 3 } else { 2 }),
+            (SearchSyntax::Radius, _) => {
                 self.centre = Centre::Place(point(args, 2)?);
                 self.figure = Some(circle(args, 4)?);
                 return Ok(RADIUS_OPTIONS);
             }
             // If the key is missing, the member and radius are not validated.
-            (ReplyFields::RadiusByMember, None) => {}
-            (ReplyFields::RadiusByMember, Some(set)) => {
+            (SearchSyntax::RadiusByMember, None) => {}
+            (SearchSyntax::RadiusByMember, Some(set)) => {
                 self.centre = Centre::Member(place(set, args.get(2))?);
                 self.figure = Some(circle(args, 3)?);
             }
@@ -219,7 +219,7 @@ impl<'a> Request<'a> {
 
     /// Parses an option that all search commands share. Returns the number of arguments consumed, or 0 for any other
     /// option.
-    fn take_common(&mut self, args: &Args<'a>, at: usize) -> Result<usize, Error> {
+    fn parse_common_option(&mut self, args: &Args<'a>, at: usize) -> Result<usize, Error> {
         if args.is(at, "withdist") {
             self.with_distance = true;
         } else if args.is(at, "withhash") {
@@ -242,7 +242,7 @@ impl<'a> Request<'a> {
         Ok(1)
     }
 
-    fn take_of_search(
+    fn parse_geosearch_option(
         &mut self,
         args: &Args<'a>,
         at: usize,
@@ -253,19 +253,19 @@ impl<'a> Request<'a> {
         if remaining >= 1 && args.is(at, "frommember") && !matches!(self.centre, Centre::Place(_)) {
             self.centre = match set {
                 Some(set) => Centre::Member(place(set, args.get(at + 1))?),
-                None => Centre::Nowhere,
+                None => Centre::MissingKey,
             };
             return Ok(2);
         }
-        if remaining >= 2 && args.is(at, "fromlonlat") && !matches!(self.centre, Centre::Member(_) | Centre::Nowhere) {
+        if remaining >= 2 && args.is(at, "fromlonlat") && !matches!(self.centre, Centre::Member(_) | Centre::MissingKey) {
             self.centre = Centre::Place(point(args, at + 1)?);
             return Ok(3);
         }
-        if remaining >= 2 && args.is(at, "byradius") && !matches!(self.figure, Some((Figure::Box { .. }, _))) {
+        if remaining >= 2 && args.is(at, "byradius") && !matches!(self.figure, Some((GeoShape::Box { .. }, _))) {
             self.figure = Some(circle(args, at + 1)?);
             return Ok(3);
         }
-        if remaining >= 3 && args.is(at, "bybox") && !matches!(self.figure, Some((Figure::Circle { .. }, _))) {
+        if remaining >= 3 && args.is(at, "bybox") && !matches!(self.figure, Some((GeoShape::Circle { .. }, _))) {
             self.figure = Some(rectangle(args, at + 1)?);
             return Ok(4);
         }
@@ -276,7 +276,7 @@ impl<'a> Request<'a> {
         Err(Error::Syntax)
     }
 
-    fn check(&self, args: &Args<'_>, form: ReplyFields, target: Target) -> Outcome {
+    fn check(&self, args: &Args<'_>, form: SearchSyntax, target: Target) -> Outcome {
         if self.store.is_some() && (self.with_distance || self.with_hash || self.with_coordinates) {
             return Err(Error::text(match target {
                 Target::First => "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options",
@@ -288,10 +288,10 @@ impl<'a> Request<'a> {
         let exactly_one = |what: &[u8]| {
             Error::concat(&[b"ERR exactly one of ", what, b" can be specified for ", c_string(args.get(0))])
         };
-        if form == ReplyFields::Search && matches!(self.centre, Centre::Unsaid) {
+        if form == SearchSyntax::Search && matches!(self.centre, Centre::Unspecified) {
             return Err(exactly_one(b"FROMMEMBER or FROMLONLAT"));
         }
-        if form == ReplyFields::Search && self.figure.is_none() {
+        if form == SearchSyntax::Search && self.figure.is_none() {
             return Err(exactly_one(b"BYRADIUS and BYBOX"));
         }
         if self.any && self.count.is_none() {
@@ -314,11 +314,11 @@ struct Hit<'s> {
     point: Point,
     distance_m: f64,
     /// Position in discovery order.
-    turn: usize,
+    discovery_index: usize,
 }
 
 /// Checks the members of all cells that the area overlaps, and stops after `limit` hits.
-fn search<'s>(set: ZsetRef<'s>, figure: Figure, unit: Unit, centre: Point, limit: usize) -> Vec<Hit<'s>> {
+fn search<'s>(set: ZsetRef<'s>, figure: GeoShape, unit: Unit, centre: Point, limit: usize) -> Vec<Hit<'s>> {
     let mut found = Vec::new();
     for cell in figure.cells(unit, centre) {
         if found.len() >= limit {
@@ -330,7 +330,7 @@ fn search<'s>(set: ZsetRef<'s>, figure: Figure, unit: Unit, centre: Point, limit
             }
             let point = Point::of_score(score);
             if let Some(distance_m) = figure.distance_within(unit, centre, point) {
-                found.push(Hit { name, score, point, distance_m, turn: found.len() });
+                found.push(Hit { name, score, point, distance_m, discovery_index: found.len() });
             }
             if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
@@ -343,7 +343,7 @@ fn sort(found: &mut Vec<Hit<'_>>, order: Order, limit: usize) {
     let compare = |a: &Hit<'_>, b: &Hit<'_>| {
         let ascending = a.distance_m.total_cmp(&b.distance_m);
         let by_distance = if order == Order::Ascending { ascending } else { ascending.reverse() };
-        by_distance.then(a.turn.cmp(&b.turn))
+        by_distance.then(a.discovery_index.cmp(&b.discovery_index))
     };
     if limit == 0 {
         found.clear();
@@ -354,7 +354,7 @@ fn sort(found: &mut Vec<Hit<'_>>, order: Order, limit: usize) {
     found.sort_unstable_by(compare);
 }
 
-fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: ReplyFields, target: Target) -> Outcome {
+fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: SearchSyntax, target: Target) -> Outcome {
     let source = args.get(if target == Target::First { 2 } else { 1 });
     let Ctx { keys, out, .. } = &mut *ctx;
     let set = lookup(keys, source)?;
@@ -372,8 +372,8 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: ReplyFields, target: Target) ->
     }
     match request.store {
         Some(key) => {
-            let name = if form == ReplyFields::Search { "geosearchstore" } else { "georadiusstore" };
-            let result = to_be_stored(&found, unit, request.stores_distance);
+            let name = if form == SearchSyntax::Search { "geosearchstore" } else { "georadiusstore" };
+            let result = to_sorted_set(&found, unit, request.stores_distance);
             store(ctx, key, &result, name, result.len() as u64);
         }
         None => reply(out, &found, &request, unit),
@@ -382,8 +382,8 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: ReplyFields, target: Target) ->
 }
 
 /// Converts the hits to a sorted set. Drops duplicates, which occur when the area spans the whole earth.
-fn to_be_stored(found: &[Hit<'_>], unit: Unit, distances: bool) -> Collected {
-    let mut result = Collected::default();
+fn to_sorted_set(found: &[Hit<'_>], unit: Unit, distances: bool) -> MemberList {
+    let mut result = MemberList::default();
     let mut seen = HashSet::with_capacity(found.len());
     for hit in found {
         if seen.insert(hit.name) {
@@ -420,31 +420,31 @@ fn reply(out: &mut Writer<'_>, found: &[Hit<'_>], request: &Request<'_>, unit: U
 /// BYRADIUS radius M | KM | FT | MI | BYBOX width height M | KM | FT | MI
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
 pub fn geosearch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, ReplyFields::Search, Target::Reply)
+    run(ctx, args, SearchSyntax::Search, Target::Reply)
 }
 
 /// GEOSEARCHSTORE destination source, followed by the arguments of GEOSEARCH and an optional STOREDIST.
 pub fn geosearchstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, ReplyFields::Search, Target::First)
+    run(ctx, args, SearchSyntax::Search, Target::First)
 }
 
 /// GEORADIUS key longitude latitude radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
 /// [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]
 pub fn georadius(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, ReplyFields::Radius, Target::Option)
+    run(ctx, args, SearchSyntax::Radius, Target::Option)
 }
 
 /// GEORADIUS_RO: GEORADIUS without STORE and STOREDIST.
 pub fn georadius_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, ReplyFields::Radius, Target::Reply)
+    run(ctx, args, SearchSyntax::Radius, Target::Reply)
 }
 
 /// GEORADIUSBYMEMBER key member radius M | KM | FT | MI, followed by the options of GEORADIUS.
 pub fn georadiusbymember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, ReplyFields::RadiusByMember, Target::Option)
+    run(ctx, args, SearchSyntax::RadiusByMember, Target::Option)
 }
 
 /// GEORADIUSBYMEMBER_RO: GEORADIUSBYMEMBER without STORE and STOREDIST.
 pub fn georadiusbymember_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, ReplyFields::RadiusByMember, Target::Reply)
+    run(ctx, args, SearchSyntax::RadiusByMember, Target::Reply)
 }

@@ -56,7 +56,7 @@ fn places_of_the_redis_documentation() {
 }
 
 #[test]
-fn what_is_refused() {
+fn invalid_arguments_are_rejected() {
     let mut node = Node::new();
     node.run(ADD);
     node.run("set s x");
@@ -116,7 +116,7 @@ fn changes_are_counted_as_redis_counts_them() {
 
 /// A search of any shape finds the same members as a full scan.
 #[test]
-fn a_search_finds_what_is_there() {
+fn a_search_matches_a_full_scan() {
     let mut node = Node::new();
     let mut state = 7u64;
     let mut roll = |bound: f64| {

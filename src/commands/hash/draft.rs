@@ -5,9 +5,9 @@
 
 use crate::commands::scratch::with_scratch;
 use crate::commands::{Ctx, Error};
-use crate::keyspace::HeldMut;
+use crate::keyspace::CollectionMut;
 use crate::resp::Writer;
-use crate::types::hash::{Hash, Limits, Prior, Ttl, compact};
+use crate::types::hash::{Hash, Limits, FieldState, Ttl, compact};
 
 enum DraftEncoding<'a> {
     Compact(&'a mut Vec<u8>),
@@ -25,7 +25,7 @@ pub struct Draft<'a> {
 
 /// The effect of a command on the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum KeyEffect {
     Unchanged,
     Changed,
     /// The last field was removed, so the key was deleted.
@@ -34,7 +34,7 @@ pub enum Fate {
 
 impl Draft<'_> {
     /// Converts to the full encoding up front if `fields` fields, or one of `texts`, would exceed the compact limits.
-    pub fn expect<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
+    pub fn reserve<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
         let fits = self.limits.allow_fields(fields) && texts.all(|text| text.len() <= self.limits.max_bytes);
         if !fits {
             self.grow();
@@ -48,11 +48,11 @@ impl Draft<'_> {
     }
 
     /// Returns the current metadata of a field, or `None` if it does not exist.
-    pub fn prior(&self, field: &[u8]) -> Option<Prior> {
+    pub fn prior(&self, field: &[u8]) -> Option<FieldState> {
         match &self.form {
-            DraftEncoding::Compact(bytes) => compact::prior(bytes, field),
-            DraftEncoding::Grown(full) => full.prior(field),
-            DraftEncoding::Full(full) => full.prior(field),
+            DraftEncoding::Compact(bytes) => compact::field_state(bytes, field),
+            DraftEncoding::Grown(full) => full.field_state(field),
+            DraftEncoding::Full(full) => full.field_state(field),
         }
     }
 
@@ -69,7 +69,7 @@ impl Draft<'_> {
     }
 
     /// Sets a field. Returns its previous metadata, or `None` if it is new.
-    pub fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<Prior> {
+    pub fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
         self.changed = true;
         if let DraftEncoding::Compact(bytes) = &mut self.form {
             if self.limits.allow(field, value) {
@@ -116,7 +116,7 @@ impl Draft<'_> {
         prior.is_some()
     }
 
-    fn fate(&self) -> Fate {
+    fn effect(&self) -> KeyEffect {
         let is_empty = match &self.form {
             // Checks for a first field, to avoid counting them all.
             DraftEncoding::Compact(bytes) => compact::fields(bytes).next().is_none(),
@@ -124,9 +124,9 @@ impl Draft<'_> {
             DraftEncoding::Full(full) => full.is_empty(),
         };
         match (self.changed, is_empty) {
-            (false, _) => Fate::Unchanged,
-            (true, false) => Fate::Changed,
-            (true, true) => Fate::Removed,
+            (false, _) => KeyEffect::Unchanged,
+            (true, false) => KeyEffect::Changed,
+            (true, true) => KeyEffect::Removed,
         }
     }
 }
@@ -139,47 +139,47 @@ impl Ctx<'_> {
         key: &[u8],
         fields: impl Iterator<Item = &'n [u8]>,
         work: impl FnOnce(&mut Draft<'_>, &mut Writer<'_>) -> Result<R, Error>,
-    ) -> Result<(R, Fate), Error> {
+    ) -> Result<(R, KeyEffect), Error> {
         self.keys.expire_fields(key, fields);
         let limits = self.encodings.hash;
         with_scratch(|scratch| {
-            match self.keys.collection_to_change::<Hash>(key)? {
+            match self.keys.collection_for_write::<Hash>(key)? {
                 None => scratch.extend_from_slice(compact::EMPTY),
-                Some(HeldMut::Packed(bytes)) => scratch.extend_from_slice(bytes),
-                Some(HeldMut::Full(full)) => {
+                Some(CollectionMut::Packed(bytes)) => scratch.extend_from_slice(bytes),
+                Some(CollectionMut::Full(full)) => {
                     let before = full.earliest_expiry();
                     let mut draft = Draft { form: DraftEncoding::Full(full), limits, changed: false };
                     let result = work(&mut draft, &mut self.out)?;
-                    let fate = draft.fate();
+                    let fate = draft.effect();
                     let after = full.earliest_expiry();
                     if before != after {
                         self.keys.field_expiry_changed(key, before, after);
                     }
                     match fate {
-                        Fate::Unchanged => {}
-                        Fate::Changed => self.keys.changed(key),
-                        Fate::Removed => drop(self.keys.remove(key)),
+                        KeyEffect::Unchanged => {}
+                        KeyEffect::Changed => self.keys.changed(key),
+                        KeyEffect::Removed => drop(self.keys.remove(key)),
                     }
                     return Ok((result, fate));
                 }
             }
             let mut draft = Draft { form: DraftEncoding::Compact(scratch), limits, changed: false };
             let result = work(&mut draft, &mut self.out)?;
-            let fate = draft.fate();
+            let fate = draft.effect();
             match (fate, draft.form) {
-                (Fate::Unchanged, _) | (Fate::Changed, DraftEncoding::Full(_)) => {}
-                (Fate::Removed, _) => drop(self.keys.remove(key)),
-                (Fate::Changed, DraftEncoding::Compact(bytes)) => self.keys.set_packed::<Hash>(key, bytes),
-                (Fate::Changed, DraftEncoding::Grown(full)) => self.keys.set_full(key, full),
+                (KeyEffect::Unchanged, _) | (KeyEffect::Changed, DraftEncoding::Full(_)) => {}
+                (KeyEffect::Removed, _) => drop(self.keys.remove(key)),
+                (KeyEffect::Changed, DraftEncoding::Compact(bytes)) => self.keys.set_packed::<Hash>(key, bytes),
+                (KeyEffect::Changed, DraftEncoding::Grown(full)) => self.keys.set_full(key, full),
             }
             Ok((result, fate))
         })
     }
 
     /// Emits the keyspace event `name` for a modified hash, followed by `del` if the key was removed.
-    pub(super) fn tell_of_hash(&mut self, key: &[u8], name: &'static str, fate: Fate) {
+    pub(super) fn notify_hash_change(&mut self, key: &[u8], name: &'static str, fate: KeyEffect) {
         self.hash_event(key, name);
-        if fate == Fate::Removed {
+        if fate == KeyEffect::Removed {
             self.event(key, "del");
         }
     }

@@ -1,13 +1,13 @@
 //! Hash field expiry: the HEXPIRE and HTTL families, as in Redis 7.4.
 
-use super::draft::{Draft, Fate};
-use super::{Ctx, Held, Outcome, compact};
+use super::draft::{Draft, KeyEffect};
+use super::{Ctx, CollectionRef, Outcome, compact};
 use crate::commands::field_options::{
     CONDITION_NOT_MET, DELETED, DONE, ExpireOptions, FIELDS, NO_EXPIRY, NO_FIELD, field_time,
 };
 use crate::commands::options::TimeForm;
 use crate::resp::Args;
-use crate::types::hash::{Hash, Prior};
+use crate::types::hash::{Hash, FieldState};
 
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
 pub fn hexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
@@ -32,15 +32,15 @@ pub fn hpexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
     let key = args.get(1);
     // The type is checked before the arguments.
-    ctx.keys.collection_to_change::<Hash>(key)?;
+    ctx.keys.collection_for_write::<Hash>(key)?;
     let at_ms = field_time(form, args.get(2), ctx.keys.now_ms(), command)?;
     let options = ExpireOptions::parse(args, &FIELDS)?;
-    let ends = Ending::at(ctx, at_ms);
-    let mut touched = Touched::new(ctx);
+    let ends = FieldExpiry::at(ctx, at_ms);
+    let mut touched = ChangedFields::new(ctx);
     let ((), fate) = ctx.change_hash(key, options.fields(), |hash, out| {
         out.array(options.fields().len());
         for field in options.fields() {
-            let answer = end_field(hash, field, at_ms, &options, ends);
+            let answer = expire_field(hash, field, at_ms, &options, ends);
             if answer == DONE || answer == DELETED {
                 touched.add(field);
             }
@@ -48,27 +48,27 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
         }
         Ok(())
     })?;
-    ends.tell(ctx, key, &touched, fate);
+    ends.notify_and_propagate(ctx, key, &touched, fate);
     ctx.changed(touched.count);
     Ok(())
 }
 
 /// The fields that a command has changed.
-pub(super) struct Touched<'a> {
+pub(super) struct ChangedFields<'a> {
     pub count: u64,
     /// The changed fields. Only collected if the command is propagated.
     pub fields: Vec<&'a [u8]>,
-    kept: bool,
+    collects_fields: bool,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> ChangedFields<'a> {
     pub fn new(ctx: &Ctx<'_>) -> Self {
-        Self { count: 0, fields: Vec::new(), kept: ctx.propagates() }
+        Self { count: 0, fields: Vec::new(), collects_fields: ctx.propagates() }
     }
 
     pub fn add(&mut self, field: &'a [u8]) {
         self.count += 1;
-        if self.kept {
+        if self.collects_fields {
             self.fields.push(field);
         }
     }
@@ -76,35 +76,35 @@ impl<'a> Touched<'a> {
 
 /// The expiry to apply to fields: delete them immediately, or expire them at a Unix time in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum FieldExpiry {
     Now,
     At(u64),
 }
 
-impl Ending {
+impl FieldExpiry {
     pub(super) fn at(ctx: &Ctx<'_>, at_ms: u64) -> Self {
-        if ctx.keys.is_past(at_ms) { Ending::Now } else { Ending::At(at_ms) }
+        if ctx.keys.is_past(at_ms) { FieldExpiry::Now } else { FieldExpiry::At(at_ms) }
     }
 
     /// Applies the expiry to an existing field.
     pub(super) fn apply(self, hash: &mut Draft<'_>, field: &[u8]) {
         match self {
-            Ending::Now => drop(hash.delete(field)),
-            Ending::At(at_ms) => drop(hash.set_expiry(field, Some(at_ms))),
+            FieldExpiry::Now => drop(hash.delete(field)),
+            FieldExpiry::At(at_ms) => drop(hash.set_expiry(field, Some(at_ms))),
         }
     }
 
     /// Emits the keyspace events and propagates the change for the `touched` fields.
-    pub(super) fn tell(self, ctx: &mut Ctx<'_>, key: &[u8], touched: &Touched<'_>, fate: Fate) {
+    pub(super) fn notify_and_propagate(self, ctx: &mut Ctx<'_>, key: &[u8], touched: &ChangedFields<'_>, fate: KeyEffect) {
         if touched.count == 0 {
             return;
         }
         match self {
-            Ending::Now => {
-                ctx.tell_of_hash(key, "hdel", fate);
+            FieldExpiry::Now => {
+                ctx.notify_hash_change(key, "hdel", fate);
                 ctx.propagate_fields(&[b"HDEL", key], &touched.fields);
             }
-            Ending::At(at_ms) => {
+            FieldExpiry::At(at_ms) => {
                 ctx.hash_event(key, "hexpire");
                 ctx.propagate_field_expiry(key, at_ms, &touched.fields);
             }
@@ -112,26 +112,26 @@ impl Ending {
     }
 }
 
-fn end_field(hash: &mut Draft<'_>, field: &[u8], at_ms: u64, options: &ExpireOptions<'_>, ends: Ending) -> i64 {
+fn expire_field(hash: &mut Draft<'_>, field: &[u8], at_ms: u64, options: &ExpireOptions<'_>, ends: FieldExpiry) -> i64 {
     let Some(prior) = hash.prior(field) else { return NO_FIELD };
     if !options.allow(prior.expire_at_ms, at_ms) {
         return CONDITION_NOT_MET;
     }
     ends.apply(hash, field);
-    if ends == Ending::Now { DELETED } else { DONE }
+    if ends == FieldExpiry::Now { DELETED } else { DONE }
 }
 
 /// HPERSIST key FIELDS numfields field [field ...]
 pub fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    ctx.keys.collection_to_change::<Hash>(key)?;
+    ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
     let ((), fate) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
         for field in args.iter_from(first) {
             out.int(match hash.prior(field) {
                 None => NO_FIELD,
-                Some(Prior { expire_at_ms: None }) => NO_EXPIRY,
+                Some(FieldState { expire_at_ms: None }) => NO_EXPIRY,
                 Some(_) => {
                     hash.set_expiry(field, None);
                     DONE
@@ -140,7 +140,7 @@ pub fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         Ok(())
     })?;
-    if fate != Fate::Unchanged {
+    if fate != KeyEffect::Unchanged {
         ctx.hash_event(key, "hpersist");
         ctx.changed(1);
     }
@@ -180,14 +180,14 @@ fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, convert: fn(u64, u64) -
     ctx.out.array(args.len() - first);
     for field in args.iter_from(first) {
         let prior = match &hash {
-            Some(Held::Packed(bytes)) => compact::prior(bytes, field),
-            Some(Held::Full(full)) => full.prior(field),
+            Some(CollectionRef::Packed(bytes)) => compact::field_state(bytes, field),
+            Some(CollectionRef::Full(full)) => full.field_state(field),
             None => None,
         };
         ctx.out.int(match prior.filter(|prior| prior.is_live(live_ms)) {
             None => NO_FIELD,
-            Some(Prior { expire_at_ms: None }) => NO_EXPIRY,
-            Some(Prior { expire_at_ms: Some(at_ms) }) => convert(at_ms, now_ms) as i64,
+            Some(FieldState { expire_at_ms: None }) => NO_EXPIRY,
+            Some(FieldState { expire_at_ms: Some(at_ms) }) => convert(at_ms, now_ms) as i64,
         });
     }
     Ok(())

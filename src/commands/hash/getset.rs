@@ -1,7 +1,7 @@
 //! HGETDEL, HGETEX and HSETEX, which combine field access with deletion or expiry, as in Redis 8.0.
 
-use super::draft::{Draft, Fate};
-use super::expiry::{Ending, Touched};
+use super::draft::{Draft, KeyEffect};
+use super::expiry::{FieldExpiry, ChangedFields};
 use super::{Ctx, Outcome};
 use crate::commands::field_options::{AddOptions, FIELDS, Lifetime, field_time};
 use crate::commands::options::TimeForm;
@@ -18,7 +18,7 @@ fn write_field(hash: &Draft<'_>, out: &mut Writer<'_>, field: &[u8]) {
 /// HGETDEL key FIELDS numfields field [field ...]
 pub fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    ctx.keys.collection_to_change::<Hash>(key)?;
+    ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
     let (deleted, fate) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
@@ -30,7 +30,7 @@ pub fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Ok(deleted)
     })?;
     if deleted > 0 {
-        ctx.tell_of_hash(key, "hdel", fate);
+        ctx.notify_hash_change(key, "hdel", fate);
         ctx.propagate_fields(&[b"HDEL", key], &args.iter_from(first).collect::<Vec<_>>());
         ctx.changed(deleted);
     }
@@ -39,54 +39,54 @@ pub fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// What HGETEX does to the fields that it reads.
 #[derive(Clone, Copy)]
-enum Then {
+enum AfterRead {
     Nothing,
     Persist,
-    End(Ending),
+    Expire(FieldExpiry),
 }
 
 /// HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]
 /// FIELDS numfields field [field ...]
 pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    ctx.keys.collection_to_change::<Hash>(key)?;
+    ctx.keys.collection_for_write::<Hash>(key)?;
     let (then, at) = match TimeForm::from_word(args.get(2)) {
         Some(form) => {
             let at_ms = field_time(form, args.get(3), ctx.keys.now_ms(), "hgetex")?;
-            (Then::End(Ending::at(ctx, at_ms)), 4)
+            (AfterRead::Expire(FieldExpiry::at(ctx, at_ms)), 4)
         }
-        None if args.is(2, "persist") => (Then::Persist, 3),
-        None => (Then::Nothing, 2),
+        None if args.is(2, "persist") => (AfterRead::Persist, 3),
+        None => (AfterRead::Nothing, 2),
     };
     let first = FIELDS.first(args, at)?;
-    let mut touched = Touched::new(ctx);
+    let mut touched = ChangedFields::new(ctx);
     let ((), fate) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
         for field in args.iter_from(first) {
             write_field(hash, out, field);
             let Some(prior) = hash.prior(field) else { continue };
             match then {
-                Then::Nothing => continue,
-                Then::Persist if prior.expire_at_ms.is_none() => continue,
-                Then::Persist => drop(hash.set_expiry(field, None)),
-                Then::End(ending) => ending.apply(hash, field),
+                AfterRead::Nothing => continue,
+                AfterRead::Persist if prior.expire_at_ms.is_none() => continue,
+                AfterRead::Persist => drop(hash.set_expiry(field, None)),
+                AfterRead::Expire(ending) => ending.apply(hash, field),
             }
             touched.add(field);
         }
         Ok(())
     })?;
-    if fate == Fate::Unchanged {
+    if fate == KeyEffect::Unchanged {
         return Ok(());
     }
     match then {
-        Then::Nothing => {}
-        Then::Persist => {
+        AfterRead::Nothing => {}
+        AfterRead::Persist => {
             ctx.hash_event(key, "hpersist");
             let mut count = itoa::Buffer::new();
             let count = count.format(touched.fields.len()).as_bytes();
             ctx.propagate_fields(&[b"HPERSIST", key, b"FIELDS", count], &touched.fields);
         }
-        Then::End(ending) => ending.tell(ctx, key, &touched, fate),
+        AfterRead::Expire(ending) => ending.notify_and_propagate(ctx, key, &touched, fate),
     }
     ctx.changed(touched.count);
     Ok(())
@@ -98,18 +98,18 @@ pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = AddOptions::parse(args, &FIELDS, ctx.keys.now_ms())?;
     let ending = match options.lifetime {
-        Lifetime::At(at_ms) => Some(Ending::at(ctx, at_ms)),
-        Lifetime::Unsaid | Lifetime::Keep => None,
+        Lifetime::At(at_ms) => Some(FieldExpiry::at(ctx, at_ms)),
+        Lifetime::Unspecified | Lifetime::Keep => None,
     };
-    let ttl = if options.lifetime == Lifetime::Unsaid { Ttl::Drop } else { Ttl::Keep };
-    let mut touched = Touched::new(ctx);
+    let ttl = if options.lifetime == Lifetime::Unspecified { Ttl::Drop } else { Ttl::Keep };
+    let mut touched = ChangedFields::new(ctx);
     // Fields that keep their expiry.
     let (propagates, mut kept) = (ctx.propagates(), Vec::new());
     let (sets, fate) = ctx.change_hash(key, options.fields(), |hash, _| {
         if !options.allow(|field| hash.prior(field).is_some()) {
             return Ok(false);
         }
-        hash.expect(options.fields().len(), options.data());
+        hash.reserve(options.fields().len(), options.data());
         for (field, value) in options.fields().zip(options.data().skip(1).step_by(2)) {
             let prior = hash.set(field, value, ttl);
             touched.add(field);
@@ -127,11 +127,11 @@ pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     ctx.hash_event(key, "hset");
     // Propagate older commands than HSETEX. Fields that expired immediately need no HSET.
-    if propagates && ending != Some(Ending::Now) {
+    if propagates && ending != Some(FieldExpiry::Now) {
         ctx.propagate_fields(&[b"HSET", key], &options.data().collect::<Vec<_>>());
     }
     if let Some(ending) = ending {
-        ending.tell(ctx, key, &touched, fate);
+        ending.notify_and_propagate(ctx, key, &touched, fate);
     }
     kept.into_iter().for_each(|(at_ms, field)| ctx.propagate_field_expiry(key, at_ms, &[field]));
     ctx.changed(touched.count);

@@ -22,15 +22,15 @@ pub use getset::{hgetdel, hgetex, hsetex};
 pub use random::hrandfield;
 pub use write::{hdel, hincrby, hincrbyfloat, hmset, hset, hsetnx};
 
-use super::scan_options::{self, Beside, ScanOptions};
+use super::scan_options::{self, ScanPayload, ScanOptions};
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, Held};
+use crate::keyspace::{EventClass, CollectionRef};
 use crate::resp::{Args, Writer};
 use crate::types::hash::{Hash, compact, is_live};
 use crate::types::packed::Item;
 
 /// A read-only view of a hash in either encoding.
-type HeldHash<'a> = Held<'a, Hash>;
+type HeldHash<'a> = CollectionRef<'a, Hash>;
 
 impl Ctx<'_> {
     /// Emits a keyspace event of the hash class.
@@ -68,26 +68,26 @@ impl<'a> Value<'a> {
 #[inline]
 fn value_of<'a>(hash: &HeldHash<'a>, field: &[u8], now_ms: u64) -> Option<Value<'a>> {
     match hash {
-        Held::Packed(bytes) => compact::get(bytes, field, now_ms).map(Value::Item),
-        Held::Full(full) => full.get(field, now_ms).map(Value::Text),
+        CollectionRef::Packed(bytes) => compact::get(bytes, field, now_ms).map(Value::Item),
+        CollectionRef::Full(full) => full.get(field, now_ms).map(Value::Text),
     }
 }
 
 /// Returns the number of unexpired fields.
 fn live_len(hash: &HeldHash<'_>, now_ms: u64) -> usize {
     match hash {
-        Held::Packed(bytes) if is_live(compact::earliest_expiry(bytes), now_ms) => compact::len(bytes),
-        Held::Packed(bytes) => compact::fields(bytes).filter(|field| field.is_live(now_ms)).count(),
-        Held::Full(full) if is_live(full.earliest_expiry(), now_ms) => full.len(),
-        Held::Full(full) => full.iter().filter(|pair| is_live(pair.expire_at_ms(), now_ms)).count(),
+        CollectionRef::Packed(bytes) if is_live(compact::earliest_expiry(bytes), now_ms) => compact::len(bytes),
+        CollectionRef::Packed(bytes) => compact::fields(bytes).filter(|field| field.is_live(now_ms)).count(),
+        CollectionRef::Full(full) if is_live(full.earliest_expiry(), now_ms) => full.len(),
+        CollectionRef::Full(full) => full.iter().filter(|pair| is_live(pair.expire_at_ms(), now_ms)).count(),
     }
 }
 
 /// Iterates over the unexpired fields and their values.
 fn live<'a>(hash: &HeldHash<'a>, now_ms: u64) -> impl Iterator<Item = (Value<'a>, Value<'a>)> {
     let (small, full) = match hash {
-        Held::Packed(bytes) => (Some(compact::fields(bytes)), None),
-        Held::Full(full) => (None, Some(full.iter())),
+        CollectionRef::Packed(bytes) => (Some(compact::fields(bytes)), None),
+        CollectionRef::Full(full) => (None, Some(full.iter())),
     };
     let small = small.into_iter().flatten().filter(move |field| field.is_live(now_ms));
     let full = full.into_iter().flatten().filter(move |pair| is_live(pair.expire_at_ms(), now_ms));
@@ -147,8 +147,8 @@ pub fn hlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.keys.expire_fields(args.get(1), std::iter::empty());
     let len = match ctx.keys.collection::<Hash>(args.get(1))? {
         None => 0,
-        Some(Held::Packed(bytes)) => compact::len(bytes),
-        Some(Held::Full(full)) => full.len(),
+        Some(CollectionRef::Packed(bytes)) => compact::len(bytes),
+        Some(CollectionRef::Full(full)) => full.len(),
     };
     ctx.out.int(len as i64);
     Ok(())
@@ -200,16 +200,16 @@ pub fn hscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.expire_fields(args.get(1), std::iter::empty());
     let Some(hash) = ctx.keys.collection::<Hash>(args.get(1))? else {
-        scan_options::reply_nothing(&mut ctx.out);
+        scan_options::reply_empty(&mut ctx.out);
         return Ok(());
     };
-    let options = ScanOptions::parse(args, Beside::Value)?;
+    let options = ScanOptions::parse(args, ScanPayload::Value)?;
     scan_options::reply(&mut ctx.out, |found| match hash {
-        Held::Packed(bytes) => {
+        CollectionRef::Packed(bytes) => {
             for field in compact::fields(bytes).filter(|field| field.is_live(now_ms)) {
                 let mut room = [0; _];
                 let name = field.name.text(&mut room);
-                if options.wants(name) {
+                if options.matches(name) {
                     found.push(name);
                     if !options.names_only {
                         found.push(field.value.text(&mut [0; _]));
@@ -218,8 +218,8 @@ pub fn hscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             }
             0
         }
-        Held::Full(full) => full.scan(cursor, options.count, now_ms, |pair| {
-            if options.wants(pair.field()) {
+        CollectionRef::Full(full) => full.scan(cursor, options.count, now_ms, |pair| {
+            if options.matches(pair.field()) {
                 found.push(pair.field());
                 if !options.names_only {
                     found.push(pair.value());

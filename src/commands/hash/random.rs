@@ -5,29 +5,29 @@ use std::collections::HashSet;
 use super::{Ctx, Error, HeldHash, Outcome, Value, live, live_len, write_value};
 use crate::commands::options::int;
 use crate::commands::repeated::write_repeated;
-use crate::keyspace::{Dice, Held};
+use crate::keyspace::{Rng, CollectionRef};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::hash::{Hash, compact};
 
 /// To pick at least one in this many distinct fields of a hash, a single pass is cheaper than random draws.
-const MANY: usize = 3;
+const SINGLE_PASS_RATIO: usize = 3;
 
 /// The content of the reply for each field.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Told {
+enum ReplyContent {
     Field,
     /// WITHVALUES
     Both,
 }
 
-impl Told {
+impl ReplyContent {
     fn head(self, out: &mut Writer<'_>, fields: usize) {
-        let flat = self == Told::Both && out.proto() == Proto::Resp2;
+        let flat = self == ReplyContent::Both && out.proto() == Proto::Resp2;
         out.array(if flat { 2 * fields } else { fields });
     }
 
     fn write(self, out: &mut Writer<'_>, field: Value<'_>, value: Value<'_>) {
-        if self == Told::Field {
+        if self == ReplyContent::Field {
             return field.write(out);
         }
         if out.proto() == Proto::Resp3 {
@@ -42,32 +42,32 @@ impl Told {
 pub fn hrandfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     if args.len() > 2 {
-        return several(ctx, args);
+        return reply_with_count(ctx, args);
     }
-    let mut dice = ctx.keys.dice();
+    let mut rng = ctx.keys.rng();
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.expire_fields(key, std::iter::empty());
     let found = match ctx.keys.collection::<Hash>(key)? {
         None => None,
-        Some(hash) => pick(&hash, now_ms, &mut dice),
+        Some(hash) => pick(&hash, now_ms, &mut rng),
     };
     write_value(&mut ctx.out, found.map(|(field, _)| field));
     Ok(())
 }
 
 /// Returns a random field and its value.
-fn pick<'a>(hash: &HeldHash<'a>, now_ms: u64, dice: &mut Dice) -> Option<(Value<'a>, Value<'a>)> {
+fn pick<'a>(hash: &HeldHash<'a>, now_ms: u64, rng: &mut Rng) -> Option<(Value<'a>, Value<'a>)> {
     match hash {
-        Held::Packed(bytes) => {
-            compact::random(bytes, dice.roll(), now_ms).map(|field| (Value::Item(field.name), Value::Item(field.value)))
+        CollectionRef::Packed(bytes) => {
+            compact::random(bytes, rng.next_u64(), now_ms).map(|field| (Value::Item(field.name), Value::Item(field.value)))
         }
-        Held::Full(full) => {
-            full.random(now_ms, || dice.roll()).map(|pair| (Value::Text(pair.field()), Value::Text(pair.value())))
+        CollectionRef::Full(full) => {
+            full.random(now_ms, || rng.next_u64()).map(|pair| (Value::Text(pair.field()), Value::Text(pair.value())))
         }
     }
 }
 
-fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+fn reply_with_count(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const NOT_A_COUNT: Error =
         Error::text("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");
     const OUT_OF_RANGE: Error = Error::text("ERR value is out of range");
@@ -76,14 +76,14 @@ fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return Err(NOT_A_COUNT);
     }
     let content = match args.len() {
-        3 => Told::Field,
-        4 if args.is(3, "withvalues") => Told::Both,
+        3 => ReplyContent::Field,
+        4 if args.is(3, "withvalues") => ReplyContent::Both,
         _ => return Err(Error::Syntax),
     };
-    if content == Told::Both && count.unsigned_abs() > i64::MAX as u64 / 2 {
+    if content == ReplyContent::Both && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(OUT_OF_RANGE);
     }
-    let mut dice = ctx.keys.dice();
+    let mut rng = ctx.keys.rng();
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.expire_fields(args.get(1), std::iter::empty());
     let hash = ctx.keys.collection::<Hash>(args.get(1))?;
@@ -97,32 +97,32 @@ fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         // A replica keeps a hash whose fields have all expired until its primary removes it.
         let count = if len == 0 { 0 } else { count.unsigned_abs() };
         content.head(out, count as usize);
-        repeated(out, content, &hash, now_ms, count, dice);
+        write_with_repeats(out, content, &hash, now_ms, count, rng);
     } else {
-        different(out, content, &hash, now_ms, (len, len.min(count as usize)), &mut dice);
+        write_distinct(out, content, &hash, now_ms, (len, len.min(count as usize)), &mut rng);
     }
     Ok(())
 }
 
 /// Writes `count` random fields, which may repeat.
-fn repeated(out: &mut Writer<'_>, content: Told, hash: &HeldHash<'_>, now_ms: u64, count: u64, dice: Dice) {
+fn write_with_repeats(out: &mut Writer<'_>, content: ReplyContent, hash: &HeldHash<'_>, now_ms: u64, count: u64, rng: Rng) {
     let mut fields = Vec::new();
     // Scan a packed hash once instead of once per pick. The list is also the fallback when a random draw from a table
     // finds only expired fields.
-    if let Held::Packed(_) = hash {
+    if let CollectionRef::Packed(_) = hash {
         fields.extend(live(hash, now_ms));
     }
-    let draw = |out: &mut Writer<'_>, dice: &mut Dice| {
-        let found = if fields.is_empty() { pick(hash, now_ms, dice) } else { None };
+    let draw = |out: &mut Writer<'_>, rng: &mut Rng| {
+        let found = if fields.is_empty() { pick(hash, now_ms, rng) } else { None };
         let (field, value) = found.unwrap_or_else(|| {
             if fields.is_empty() {
                 fields.extend(live(hash, now_ms));
             }
-            fields[dice.below(fields.len())]
+            fields[rng.below(fields.len())]
         });
         content.write(out, field, value);
     };
-    write_repeated(out, count, dice, draw, |pool| {
+    write_repeated(out, count, rng, draw, |pool| {
         for (field, value) in live(hash, now_ms) {
             pool.add(|out| content.write(out, field, value));
             if pool.is_full() {
@@ -133,22 +133,22 @@ fn repeated(out: &mut Writer<'_>, content: Told, hash: &HeldHash<'_>, now_ms: u6
 }
 
 /// Writes `count` distinct random fields out of `len`.
-fn different(
+fn write_distinct(
     out: &mut Writer<'_>,
-    content: Told,
+    content: ReplyContent,
     hash: &HeldHash<'_>,
     now_ms: u64,
     (len, count): (usize, usize),
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) {
     content.head(out, count);
-    if let Held::Full(full) = hash
+    if let CollectionRef::Full(full) = hash
         && full.len() == len
-        && count < len / MANY
+        && count < len / SINGLE_PASS_RATIO
     {
         let mut seen = HashSet::with_capacity(count);
         while seen.len() < count {
-            match full.random(now_ms, || dice.roll()) {
+            match full.random(now_ms, || rng.next_u64()) {
                 Some(pair) if seen.insert(pair.field().as_ptr()) => {
                     content.write(out, Value::Text(pair.field()), Value::Text(pair.value()));
                 }
@@ -161,7 +161,7 @@ fn different(
     // Selection sampling: taking each field with probability `wanted / left` yields a uniform sample of the exact size.
     let (mut left, mut wanted) = (len, count);
     for (field, value) in live(hash, now_ms) {
-        if dice.below(left) < wanted {
+        if rng.below(left) < wanted {
             content.write(out, field, value);
             wanted -= 1;
         }

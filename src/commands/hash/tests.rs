@@ -352,7 +352,7 @@ fn values_and_expiries_at_once() {
 }
 
 #[test]
-fn what_replicas_are_told() {
+fn commands_are_propagated_in_their_replica_form() {
     both_forms(|node| {
         for (line, logged) in [
             ("hset h a 1 d 4", &["hset h a 1 d 4"][..]),
@@ -401,14 +401,14 @@ fn changes_count_as_in_redis() {
 /// Returns the keyspace events so far, without plain modifications.
 fn events(node: &mut Node) -> Vec<&'static str> {
     let taken = node.keyspace.changes.take();
-    let name = |what| if let crate::keyspace::What::Event(_, name) = what { Some(name) } else { None };
+    let name = |what| if let crate::keyspace::ChangeKind::Event(_, name) = what { Some(name) } else { None };
     taken.iter().filter_map(|(change, _)| name(change.what)).filter(|name| *name != "new").collect()
 }
 
 #[test]
-fn events_are_those_of_redis() {
+fn events_match_redis() {
     both_forms(|node| {
-        node.keyspace.changes.record(true);
+        node.keyspace.changes.set_recording(true);
         for (line, names) in [
             ("hset h a 1", &["hset"][..]),
             ("hdel h x", &[]),
@@ -444,7 +444,7 @@ fn removals(node: &mut Node) -> Vec<String> {
 }
 
 #[test]
-fn fields_go_where_that_is_the_nodes_to_do() {
+fn expired_fields_are_removed_only_if_the_node_owns_expiry() {
     both_forms(|node| {
         node.keyspace.log_removals(true);
         node.run("hpexpire h 10 fields 2 a b");
@@ -473,7 +473,7 @@ fn fields_go_where_that_is_the_nodes_to_do() {
 }
 
 #[test]
-fn the_active_cycle_takes_fields_out() {
+fn the_active_cycle_removes_expired_fields() {
     both_forms(|node| {
         node.run("hpexpire h 10 fields 1 a");
         node.run("hpexpire h 20 fields 2 b c");
@@ -498,7 +498,7 @@ fn the_active_cycle_takes_fields_out() {
 }
 
 #[test]
-fn many_expired_fields_go_in_steps() {
+fn many_expired_fields_are_removed_incrementally() {
     let mut node = Node::new();
     for n in 0..3000 {
         node.run(&format!("hset h f{n} {n}"));

@@ -30,7 +30,7 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: &Args<'_>, command: &str) -> Result<usize,
     let pairs = args.len() / 2 - 1;
     let (created, _) = ctx.change_hash(key, args.iter_from(2).step_by(2), |hash, _| {
         if pairs > 1 {
-            hash.expect(pairs, args.iter_from(2));
+            hash.reserve(pairs, args.iter_from(2));
         }
         let set = |i: usize| hash.set(args.get(i), args.get(i + 1), Ttl::Drop).is_none();
         Ok((2..args.len()).step_by(2).map(set).filter(|is_new| *is_new).count())
@@ -65,7 +65,7 @@ pub fn hdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Ok(args.iter_from(2).filter(|field| hash.delete(field)).count())
     })?;
     if deleted > 0 {
-        ctx.tell_of_hash(key, "hdel", fate);
+        ctx.notify_hash_change(key, "hdel", fate);
         ctx.changed(deleted as u64);
     }
     ctx.out.int(deleted as i64);

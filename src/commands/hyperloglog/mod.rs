@@ -39,7 +39,7 @@ impl Ctx<'_> {
 pub fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let sparse_max_bytes = ctx.encodings.hll_sparse_max_bytes;
-    let changes = match ctx.keys.string_to_change(key)? {
+    let changes = match ctx.keys.string_for_write(key)? {
         None => {
             let mut value = hll::create();
             let changes = 1 + add(&mut value, args, sparse_max_bytes)?;
@@ -69,7 +69,7 @@ pub fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                     raised
                 }
                 Encoding::Sparse => with_scratch(|scratch| {
-                    if let Some(value) = ctx.keys.string_to_change(key)? {
+                    if let Some(value) = ctx.keys.string_for_write(key)? {
                         scratch.extend_from_slice(bytes(value)?);
                     }
                     let raised = add(scratch, args, sparse_max_bytes)?;
@@ -115,7 +115,7 @@ pub fn pfcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Some(count) => count,
         None => {
             let count = hll::count(value)?;
-            if ctx.keys.may_touch_up(key) {
+            if ctx.keys.may_modify_on_read(key) {
                 hll::set_cached_count(ctx.keys.string_bytes_mut(key, 0)?, count);
                 ctx.keys.changed(key);
                 ctx.changed(1);
@@ -143,7 +143,7 @@ pub fn pfmerge(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let union = union_of(ctx, args)?;
     with_scratch(|scratch| {
-        match ctx.keys.string_to_change(key)? {
+        match ctx.keys.string_for_write(key)? {
             Some(value) => scratch.extend_from_slice(bytes(value)?),
             None => *scratch = hll::create(),
         }
@@ -160,7 +160,7 @@ pub fn pfmerge(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub fn pfdebug(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const NO_KEY: Error = Error::text("ERR The specified key does not exist");
     let key = args.get(2);
-    let value = ctx.keys.string_to_change(key)?.ok_or(NO_KEY)?;
+    let value = ctx.keys.string_for_write(key)?.ok_or(NO_KEY)?;
     let value = bytes(value)?;
     let encoding = hll::validate(value)?;
     if args.is(1, "getreg") {
@@ -188,7 +188,7 @@ pub fn pfdebug(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// Converts the value to the dense encoding. Returns whether it was sparse.
 fn make_dense(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
-    let Some(value) = ctx.keys.string_to_change(key)? else { return Ok(false) };
+    let Some(value) = ctx.keys.string_for_write(key)? else { return Ok(false) };
     let mut dense = bytes(value)?.to_vec();
     if !hll::promote(&mut dense)? {
         return Ok(false);
@@ -200,7 +200,7 @@ fn make_dense(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
 
 /// PFSELFTEST
 pub fn pfselftest(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Outcome {
-    match hll::self_test(ctx.keys.roll()) {
+    match hll::self_test(ctx.keys.random_u64()) {
         Ok(()) => ctx.out.ok(),
         Err(what) => return Err(Error::with(format!("ERR TESTFAILED {what}"))),
     }

@@ -47,7 +47,7 @@ fn counts_and_merges() {
 /// This would take minutes if each element were looked up in the sparse value, or if the self test's values stayed
 /// sparse.
 #[test]
-fn a_long_sparse_value_is_passed_only_once() {
+fn a_long_sparse_value_is_scanned_only_once() {
     let mut node = Node::new();
     // Two registers of 1, two of 2, and so on. Splitting any pair makes the value longer, and therefore dense.
     let value = [b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80".as_slice(), &[0x81, 0x85].repeat(4096)].concat();
@@ -81,7 +81,7 @@ fn other_values_are_refused() {
 }
 
 #[test]
-fn changes_and_what_replicas_are_told() {
+fn changes_are_counted_and_propagated() {
     let mut node = Node::new();
     for (line, changes) in [
         ("pfadd k a b", 3),

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use super::{Left, after_shrinking, before_growing, clamped, event, len_to_change, position, with_scratch};
+use super::{Remaining, after_shrinking, before_growing, clamped, event, len_for_write, position, with_scratch};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::HeldMut;
+use crate::keyspace::CollectionMut;
 use crate::resp::Args;
 use crate::types::lazy_free;
 use crate::types::list::{List, Side, compact};
@@ -13,24 +13,24 @@ use crate::types::list::{List, Side, compact};
 /// LSET key index element
 pub fn lset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, text) = (args.get(1), args.get(3));
-    let len = len_to_change(ctx, key)?.ok_or(Error::NoSuchKey)?;
+    let len = len_for_write(ctx, key)?.ok_or(Error::NoSuchKey)?;
     let index = int(args.get(2))?;
     before_growing(ctx, key, text.len(), 1)?;
     let index = position(index, len).ok_or(Error::OutOfRange)?;
     with_scratch(|out| {
-        match ctx.keys.collection_to_change::<List>(key)? {
+        match ctx.keys.collection_for_write::<List>(key)? {
             None => {}
-            Some(HeldMut::Packed(packed)) => {
+            Some(CollectionMut::Packed(packed)) => {
                 compact::set(packed, index as usize, text, out);
                 ctx.keys.set_packed::<List>(key, out);
             }
-            Some(HeldMut::Full(list)) => {
+            Some(CollectionMut::Full(list)) => {
                 list.set(index, text);
             }
         }
         Ok::<(), Error>(())
     })?;
-    after_shrinking(ctx, key, "lset", Left::Some)?;
+    after_shrinking(ctx, key, "lset", Remaining::Some)?;
     ctx.changed(1);
     ctx.out.ok();
     Ok(())
@@ -44,15 +44,15 @@ pub fn linsert(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         _ => return Err(Error::Syntax),
     };
     let (key, pivot, text) = (args.get(1), args.get(3), args.get(4));
-    let Some(len) = len_to_change(ctx, key)? else {
+    let Some(len) = len_for_write(ctx, key)? else {
         ctx.out.int(0);
         return Ok(());
     };
     before_growing(ctx, key, text.len(), 1)?;
     let inserted = with_scratch(|out| {
-        Ok::<bool, Error>(match ctx.keys.collection_to_change::<List>(key)? {
+        Ok::<bool, Error>(match ctx.keys.collection_for_write::<List>(key)? {
             None => false,
-            Some(HeldMut::Packed(packed)) => match compact::find(packed, pivot, Side::Front) {
+            Some(CollectionMut::Packed(packed)) => match compact::find(packed, pivot, Side::Front) {
                 None => false,
                 Some(at) => {
                     compact::insert(packed, at + pivot_offset, text, out);
@@ -60,7 +60,7 @@ pub fn linsert(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                     true
                 }
             },
-            Some(HeldMut::Full(list)) => match list.find(pivot, Side::Front) {
+            Some(CollectionMut::Full(list)) => match list.find(pivot, Side::Front) {
                 None => false,
                 Some(at) => list.insert(at + pivot_offset as u64, text),
             },
@@ -84,9 +84,9 @@ pub fn lrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let side = if count < 0 { Side::Back } else { Side::Front };
     let max = if count == 0 { u64::MAX } else { count.unsigned_abs() };
     let (removed, left) = with_scratch(|out| {
-        Ok::<(u64, u64), Error>(match ctx.keys.collection_to_change::<List>(key)? {
+        Ok::<(u64, u64), Error>(match ctx.keys.collection_for_write::<List>(key)? {
             None => (0, 0),
-            Some(HeldMut::Packed(packed)) => {
+            Some(CollectionMut::Packed(packed)) => {
                 let max = usize::try_from(max).unwrap_or(usize::MAX);
                 let removed = compact::remove(packed, text, side, max, out);
                 let left = compact::len(out);
@@ -95,11 +95,11 @@ pub fn lrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 }
                 (removed as u64, left as u64)
             }
-            Some(HeldMut::Full(list)) => (list.remove(text, side, max), list.len()),
+            Some(CollectionMut::Full(list)) => (list.remove(text, side, max), list.len()),
         })
     })?;
     if removed > 0 {
-        after_shrinking(ctx, key, "lrem", if left == 0 { Left::Nothing } else { Left::Some })?;
+        after_shrinking(ctx, key, "lrem", if left == 0 { Remaining::Nothing } else { Remaining::Some })?;
         ctx.changed(removed);
     }
     ctx.out.int(removed as i64);
@@ -110,15 +110,15 @@ pub fn lrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (start, end) = (int(args.get(2))?, int(args.get(3))?);
     let key = args.get(1);
-    if let Some(len) = len_to_change(ctx, key)? {
+    if let Some(len) = len_for_write(ctx, key)? {
         let keep = clamped(start, end, len);
         let kept = keep.end - keep.start;
         // If no element is kept, the whole key is deleted instead.
         if kept > 0 && kept < len {
-            cut(ctx, key, keep)?;
+            trim_to(ctx, key, keep)?;
         }
         // As in Redis, this runs even if no element was removed.
-        after_shrinking(ctx, key, "ltrim", if kept == 0 { Left::Nothing } else { Left::Some })?;
+        after_shrinking(ctx, key, "ltrim", if kept == 0 { Remaining::Nothing } else { Remaining::Some })?;
         ctx.changed(len - kept);
     }
     ctx.out.ok();
@@ -126,15 +126,15 @@ pub fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Trims the list at `key` to the range `keep`, which must be neither empty nor the whole list.
-fn cut(ctx: &mut Ctx<'_>, key: &[u8], keep: Range<u64>) -> Outcome {
+fn trim_to(ctx: &mut Ctx<'_>, key: &[u8], keep: Range<u64>) -> Outcome {
     with_scratch(|out| {
-        match ctx.keys.collection_to_change::<List>(key)? {
+        match ctx.keys.collection_for_write::<List>(key)? {
             None => {}
-            Some(HeldMut::Packed(packed)) => {
+            Some(CollectionMut::Packed(packed)) => {
                 compact::trim(packed, keep.start as usize..keep.end as usize, out);
                 ctx.keys.set_packed::<List>(key, out);
             }
-            Some(HeldMut::Full(list)) => lazy_free::free_debris_later(list.trim(keep)),
+            Some(CollectionMut::Full(list)) => lazy_free::free_trimmed_later(list.trim(keep)),
         }
         Ok(())
     })

@@ -28,27 +28,27 @@ use std::ops::Range;
 use super::options::int;
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, Held, HeldMut, KeyView, WrongType};
+use crate::keyspace::{EventClass, CollectionRef, CollectionMut, KeyView, WrongType};
 use crate::resp::{Args, Writer};
 use crate::types::Encodings;
 use crate::types::list::{List, Side, compact};
 use crate::types::packed::Item;
 
 /// A read-only view of a list in either encoding.
-type ListRef<'a> = Held<'a, List>;
+type ListRef<'a> = CollectionRef<'a, List>;
 
 fn len_of(list: &ListRef<'_>) -> u64 {
     match list {
-        Held::Packed(bytes) => compact::len(bytes) as u64,
-        Held::Full(list) => list.len(),
+        CollectionRef::Packed(bytes) => compact::len(bytes) as u64,
+        CollectionRef::Full(list) => list.len(),
     }
 }
 
 /// Looks up the list at `key` for writing and returns its length, or `None` if it does not exist.
-fn len_to_change(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<u64>, WrongType> {
-    Ok(ctx.keys.collection_to_change::<List>(key)?.map(|list| match list {
-        HeldMut::Packed(bytes) => compact::len(bytes) as u64,
-        HeldMut::Full(list) => list.len(),
+fn len_for_write(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<u64>, WrongType> {
+    Ok(ctx.keys.collection_for_write::<List>(key)?.map(|list| match list {
+        CollectionMut::Packed(bytes) => compact::len(bytes) as u64,
+        CollectionMut::Full(list) => list.len(),
     }))
 }
 
@@ -76,7 +76,7 @@ fn clamped(start: i64, end: i64, len: u64) -> Range<u64> {
     if first < past_last { first..past_last } else { 0..0 }
 }
 
-fn side_of(word: &[u8]) -> Result<Side, Error> {
+fn parse_side(word: &[u8]) -> Result<Side, Error> {
     match word {
         _ if word.eq_ignore_ascii_case(b"left") => Ok(Side::Front),
         _ if word.eq_ignore_ascii_case(b"right") => Ok(Side::Back),
@@ -84,14 +84,14 @@ fn side_of(word: &[u8]) -> Result<Side, Error> {
     }
 }
 
-fn event_of_push(side: Side) -> &'static str {
+fn push_event(side: Side) -> &'static str {
     match side {
         Side::Front => "lpush",
         Side::Back => "rpush",
     }
 }
 
-fn event_of_pop(side: Side) -> &'static str {
+fn pop_event(side: Side) -> &'static str {
     match side {
         Side::Front => "lpop",
         Side::Back => "rpop",
@@ -104,8 +104,8 @@ fn event(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str) {
 
 /// Converts the existing compact list at `key` to a full one, before adding `count` elements totalling `text_bytes`.
 fn unpack(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8], text_bytes: usize, count: usize) -> Outcome {
-    let Some(HeldMut::Packed(bytes)) = keys.collection_to_change::<List>(key)? else { return Ok(()) };
-    let mut list = List::from_compact(bytes, encodings.list_plain_ends);
+    let Some(CollectionMut::Packed(bytes)) = keys.collection_for_write::<List>(key)? else { return Ok(()) };
+    let mut list = List::from_compact(bytes, encodings.list_compress_depth);
     list.before_growing(encodings.list, text_bytes as u64, count as u64);
     keys.set_full(key, list);
     Ok(())
@@ -113,11 +113,11 @@ fn unpack(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8], text_bytes:
 
 /// Prepares the list at `key` for adding `count` elements totalling `text_bytes`. Does nothing if the key is missing.
 fn before_growing(ctx: &mut Ctx<'_>, key: &[u8], text_bytes: usize, count: usize) -> Outcome {
-    match ctx.keys.collection_to_change::<List>(key)? {
-        Some(HeldMut::Packed(bytes)) if compact::fits(bytes, ctx.encodings.list, text_bytes, count) => Ok(()),
-        Some(HeldMut::Packed(_)) => unpack(&mut ctx.keys, ctx.encodings, key, text_bytes, count),
-        Some(HeldMut::Full(list)) => {
-            list.set_plain_ends(ctx.encodings.list_plain_ends);
+    match ctx.keys.collection_for_write::<List>(key)? {
+        Some(CollectionMut::Packed(bytes)) if compact::fits(bytes, ctx.encodings.list, text_bytes, count) => Ok(()),
+        Some(CollectionMut::Packed(_)) => unpack(&mut ctx.keys, ctx.encodings, key, text_bytes, count),
+        Some(CollectionMut::Full(list)) => {
+            list.set_compress_depth(ctx.encodings.list_compress_depth);
             list.before_growing(ctx.encodings.list, text_bytes as u64, count as u64);
             Ok(())
         }
@@ -127,7 +127,7 @@ fn before_growing(ctx: &mut Ctx<'_>, key: &[u8], text_bytes: usize, count: usize
 
 /// Whether a list still has elements after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Left {
+enum Remaining {
     Some,
     /// The list is empty. Its key still exists and must be deleted.
     Nothing,
@@ -135,10 +135,10 @@ enum Left {
 
 /// Finishes a removal or replacement of elements: emits the event, then deletes an empty list or packs one that has
 /// become small.
-fn after_shrinking(ctx: &mut Ctx<'_>, key: &[u8], what: &'static str, left: Left) -> Outcome {
+fn after_shrinking(ctx: &mut Ctx<'_>, key: &[u8], what: &'static str, left: Remaining) -> Outcome {
     ctx.keys.changed(key);
     event(ctx, key, what);
-    if left == Left::Nothing {
+    if left == Remaining::Nothing {
         ctx.keys.remove(key);
         ctx.event(key, "del");
         return Ok(());
@@ -148,7 +148,7 @@ fn after_shrinking(ctx: &mut Ctx<'_>, key: &[u8], what: &'static str, left: Left
 
 fn pack_if_small(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8]) -> Outcome {
     with_scratch(|packed| {
-        let Some(HeldMut::Full(list)) = keys.collection_to_change::<List>(key)? else { return Ok(()) };
+        let Some(CollectionMut::Full(list)) = keys.collection_for_write::<List>(key)? else { return Ok(()) };
         list.after_shrinking(encodings.list);
         if list.may_be_compact() {
             list.write_compact(packed);
@@ -174,8 +174,8 @@ pub fn lindex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let at = position(int(args.get(2))?, len_of(&list));
     let out = &mut ctx.out;
     let found = at.and_then(|at| match list {
-        Held::Packed(bytes) => compact::get(bytes, at as usize).map(|item| write_item(out, item)),
-        Held::Full(list) => list.get(at, |item| write_item(out, item)),
+        CollectionRef::Packed(bytes) => compact::get(bytes, at as usize).map(|item| write_item(out, item)),
+        CollectionRef::Full(list) => list.get(at, |item| write_item(out, item)),
     });
     if found.is_none() {
         out.null();
@@ -195,10 +195,10 @@ pub fn lrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let out = &mut ctx.out;
     out.array(count as usize);
     match list {
-        Held::Packed(bytes) => {
+        CollectionRef::Packed(bytes) => {
             compact::range(bytes, Side::Front, range.start as usize, count as usize, |item| write_item(out, item));
         }
-        Held::Full(list) => list.range(Side::Front, range.start, count, |item| write_item(out, item)),
+        CollectionRef::Full(list) => list.range(Side::Front, range.start, count, |item| write_item(out, item)),
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! LPUSH, RPUSH, LPUSHX, RPUSHX.
 
-use super::{before_growing, event, event_of_push, with_scratch};
+use super::{before_growing, event, push_event, with_scratch};
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::HeldMut;
+use crate::keyspace::CollectionMut;
 use crate::resp::Args;
 use crate::types::list::{List, Side, compact};
 
 /// Whether to create a missing key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Missing {
+enum IfMissing {
     Create,
     Leave,
 }
@@ -22,14 +22,14 @@ where
     before_growing(ctx, key, bytes, count)?;
     let encodings = ctx.encodings;
     let len = with_scratch(|out| {
-        let list = match ctx.keys.collection_to_change::<List>(key)? {
-            Some(HeldMut::Full(list)) => {
+        let list = match ctx.keys.collection_for_write::<List>(key)? {
+            Some(CollectionMut::Full(list)) => {
                 texts.for_each(|text| list.push(side, text));
                 let len = list.len();
                 ctx.keys.changed(key);
                 return Ok::<u64, Error>(len);
             }
-            Some(HeldMut::Packed(packed)) => Some(packed),
+            Some(CollectionMut::Packed(packed)) => Some(packed),
             None if compact::fits(&compact::EMPTY, encodings.list, bytes, count) => Some(&compact::EMPTY[..]),
             None => None,
         };
@@ -38,19 +38,19 @@ where
             ctx.keys.set_packed::<List>(key, out);
             return Ok(compact::len(out) as u64);
         }
-        let mut list = List::new(encodings.list_plain_ends);
+        let mut list = List::new(encodings.list_compress_depth);
         list.before_growing(encodings.list, bytes as u64, count as u64);
         texts.for_each(|text| list.push(side, text));
         ctx.keys.set_full(key, list);
         Ok(count as u64)
     })?;
-    event(ctx, key, event_of_push(side));
+    event(ctx, key, push_event(side));
     Ok(len)
 }
 
-fn push_all(ctx: &mut Ctx<'_>, args: &Args<'_>, side: Side, missing: Missing) -> Outcome {
+fn push_all(ctx: &mut Ctx<'_>, args: &Args<'_>, side: Side, missing: IfMissing) -> Outcome {
     let key = args.get(1);
-    if missing == Missing::Leave && ctx.keys.collection_to_change::<List>(key)?.is_none() {
+    if missing == IfMissing::Leave && ctx.keys.collection_for_write::<List>(key)?.is_none() {
         ctx.out.int(0);
         return Ok(());
     }
@@ -62,20 +62,20 @@ fn push_all(ctx: &mut Ctx<'_>, args: &Args<'_>, side: Side, missing: Missing) ->
 
 /// LPUSH key element [element ...]
 pub fn lpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    push_all(ctx, args, Side::Front, Missing::Create)
+    push_all(ctx, args, Side::Front, IfMissing::Create)
 }
 
 /// RPUSH key element [element ...]
 pub fn rpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    push_all(ctx, args, Side::Back, Missing::Create)
+    push_all(ctx, args, Side::Back, IfMissing::Create)
 }
 
 /// LPUSHX key element [element ...]
 pub fn lpushx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    push_all(ctx, args, Side::Front, Missing::Leave)
+    push_all(ctx, args, Side::Front, IfMissing::Leave)
 }
 
 /// RPUSHX key element [element ...]
 pub fn rpushx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    push_all(ctx, args, Side::Back, Missing::Leave)
+    push_all(ctx, args, Side::Back, IfMissing::Leave)
 }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::len_of;
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::Held;
+use crate::keyspace::CollectionRef;
 use crate::resp::Args;
 use crate::types::list::{List, Side, compact};
 
@@ -28,7 +28,7 @@ struct Search {
     max_compared: u64,
 }
 
-fn search_of(args: &Args<'_>) -> Result<Search, Error> {
+fn parse_search(args: &Args<'_>) -> Result<Search, Error> {
     let not_negative = |arg: &[u8], error: Error| int(arg).ok().and_then(|n| u64::try_from(n).ok()).ok_or(error);
     let mut search = Search { side: Side::Front, skip: 0, count: None, max_compared: u64::MAX };
     let mut i = 3;
@@ -58,7 +58,7 @@ fn search_of(args: &Args<'_>) -> Result<Search, Error> {
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
 pub fn lpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let search = search_of(args)?;
+    let search = parse_search(args)?;
     let text = args.get(2);
     let Some(list) = ctx.keys.collection::<List>(args.get(1))? else {
         match search.count {
@@ -83,10 +83,10 @@ pub fn lpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     // Beyond the last element there is nothing to compare.
     let max_compared = search.max_compared.min(len_of(&list));
     let _ = match list {
-        Held::Packed(bytes) => {
+        CollectionRef::Packed(bytes) => {
             compact::matches(bytes, text, search.side, max_compared as usize, |index| each(index as u64))
         }
-        Held::Full(list) => list.matches(text, search.side, max_compared, each),
+        CollectionRef::Full(list) => list.matches(text, search.side, max_compared, each),
     };
     match (search.count, found.first()) {
         (Some(_), _) => {

@@ -50,7 +50,7 @@ fn changes_are_counted_as_redis_counts_them() {
 }
 
 #[test]
-fn replicas_are_told_of_the_effect() {
+fn commands_are_propagated_as_their_effect() {
     let mut node = Node::new();
     node.run("rpush a 1 2 3 4 5 6 7 8 9");
     for (line, logged) in [
@@ -136,7 +136,7 @@ fn refused_as_redis_refuses() {
 }
 
 #[test]
-fn what_each_does() {
+fn each_command_has_its_expected_effect() {
     let mut node = Node::new();
     for limit in [-2, 3] {
         node.encodings.list = crate::types::list::encoding::Limit::from_directive(limit);
@@ -172,7 +172,7 @@ fn what_each_does() {
 }
 
 #[test]
-fn encodings_change_when_those_of_redis_do() {
+fn encodings_change_at_the_same_points_as_in_redis() {
     let mut node = Node::new();
     let encoding = |node: &mut Node| node.ask("object encoding a").split("\r\n").nth(1).unwrap_or_default().to_owned();
     node.encodings.list = crate::types::list::encoding::Limit::from_directive(4);
@@ -200,7 +200,7 @@ fn encodings_change_when_those_of_redis_do() {
 }
 
 #[test]
-fn a_large_list_is_cut_and_its_rest_is_right() {
+fn trimming_a_large_list_keeps_the_right_elements() {
     let mut node = Node::new();
     let texts: Vec<String> = (0..5000).map(|n| format!("element:{n}")).collect();
     node.run(&format!("rpush a {}", texts.join(" ")));

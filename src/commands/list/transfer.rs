@@ -1,11 +1,11 @@
 //! LMOVE, RPOPLPUSH, and the blocking BLMOVE and BRPOPLPUSH.
 
-use super::pop::{pop, popped};
+use super::pop::{pop, finish_pop};
 use super::push::push;
-use super::{event, event_of_pop, event_of_push, len_to_change, side_of, with_scratch, write_item};
-use crate::commands::blocking::{AtTimeout, Block, until_of_seconds};
+use super::{event, pop_event, push_event, len_for_write, parse_side, with_scratch, write_item};
+use crate::commands::blocking::{TimeoutReply, Block, deadline_from_seconds};
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{HeldMut, Kind};
+use crate::keyspace::{CollectionMut, Kind};
 use crate::resp::Args;
 use crate::types::list::{List, Side, compact};
 use crate::types::packed::Item;
@@ -25,17 +25,17 @@ const RIGHT_TO_LEFT: Ends = Ends { from: Side::Back, to: Side::Front };
 
 impl Ends {
     fn of(args: &Args<'_>) -> Result<Ends, Error> {
-        Ok(Ends { from: side_of(args.get(3))?, to: side_of(args.get(4))? })
+        Ok(Ends { from: parse_side(args.get(3))?, to: parse_side(args.get(4))? })
     }
 }
 
 /// Moves an element and replies with it. Returns false if the source does not exist.
 fn transfer(ctx: &mut Ctx<'_>, args: &Args<'_>, ends: Ends) -> Result<bool, Error> {
     let (source, destination) = (args.get(SOURCE), args.get(DESTINATION));
-    if len_to_change(ctx, source)?.is_none() {
+    if len_for_write(ctx, source)?.is_none() {
         return Ok(false);
     }
-    len_to_change(ctx, destination)?;
+    len_for_write(ctx, destination)?;
     if source == destination {
         rotate(ctx, source, ends)?;
         return Ok(true);
@@ -46,7 +46,7 @@ fn transfer(ctx: &mut Ctx<'_>, args: &Args<'_>, ends: Ends) -> Result<bool, Erro
             write_item(out, item);
         })?;
         push(ctx, destination, ends.to, std::iter::once(element.as_slice()))?;
-        popped(ctx, source, ends.from, 1, left)
+        finish_pop(ctx, source, ends.from, 1, left)
     })?;
     Ok(true)
 }
@@ -61,9 +61,9 @@ fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: Ends) -> Outcome {
                     element.extend_from_slice(item.text(&mut [0; _]));
                     write_item(out, item);
                 };
-                match keys.collection_to_change::<List>(key)? {
+                match keys.collection_for_write::<List>(key)? {
                     None => {}
-                    Some(HeldMut::Packed(packed)) => {
+                    Some(CollectionMut::Packed(packed)) => {
                         compact::range(packed, ends.from, 0, 1, take);
                         let len = compact::len(packed);
                         let rest = if ends.from == Side::Front { 1..len } else { 0..len - 1 };
@@ -71,7 +71,7 @@ fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: Ends) -> Outcome {
                         compact::push(kept, ends.to, [element.as_slice()], turned);
                         keys.set_packed::<List>(key, turned);
                     }
-                    Some(HeldMut::Full(list)) => {
+                    Some(CollectionMut::Full(list)) => {
                         list.pop(ends.from, take);
                         list.push(ends.to, element);
                         keys.changed(key);
@@ -81,8 +81,8 @@ fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: Ends) -> Outcome {
             })
         })
     })?;
-    event(ctx, key, event_of_push(ends.to));
-    event(ctx, key, event_of_pop(ends.from));
+    event(ctx, key, push_event(ends.to));
+    event(ctx, key, pop_event(ends.from));
     ctx.changed(1);
     Ok(())
 }
@@ -111,13 +111,13 @@ fn wait(ctx: &mut Ctx<'_>, until_ms: Option<u64>) {
         return ctx.out.null();
     }
     let keys = SOURCE..SOURCE + 1;
-    ctx.block_for(Block::on(keys, Kind::List, until_ms, AtTimeout::NullArray).beside(DESTINATION));
+    ctx.block_for(Block::on(keys, Kind::List, until_ms, TimeoutReply::NullArray).extra_key(DESTINATION));
 }
 
 /// BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout
 pub fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ends = Ends::of(args)?;
-    let until_ms = until_of_seconds(args.get(5), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(5), ctx.keys.now_ms())?;
     if transfer(ctx, args, ends)? {
         let (source, destination) = (args.get(SOURCE), args.get(DESTINATION));
         ctx.propagate_as(&[b"LMOVE", source, destination, args.get(3), args.get(4)]);
@@ -129,7 +129,7 @@ pub fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// BRPOPLPUSH source destination timeout
 pub fn brpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let until_ms = until_of_seconds(args.get(3), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(3), ctx.keys.now_ms())?;
     if transfer(ctx, args, RIGHT_TO_LEFT)? {
         ctx.propagate_as(&[b"RPOPLPUSH", args.get(SOURCE), args.get(DESTINATION)]);
     } else {

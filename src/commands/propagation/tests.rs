@@ -151,7 +151,7 @@ const OWN_FORMS: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn what_replicas_are_told() {
+fn commands_are_propagated_in_the_expected_form() {
     for forms in [FORMS, OWN_FORMS] {
         let mut node = Node::new();
         for (line, expected) in forms {
@@ -194,12 +194,12 @@ fn several_commands_and_none() {
     let taken = propagation.begin(true).expect("on");
     taken.push(&[b"DEL", b"a"]);
     taken.push_with_number(&[b"PEXPIREAT", b"b"], 7);
-    assert_eq!(propagation.form(), Propagated::Instead);
+    assert_eq!(propagation.form(), Propagated::Rewritten);
     assert_eq!(
         propagation.commands(),
         (&b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n*3\r\n$9\r\nPEXPIREAT\r\n$1\r\nb\r\n$1\r\n7\r\n"[..], 2)
     );
-    propagation.begin(true).expect("on").nothing();
+    propagation.begin(true).expect("on").suppress();
     assert_eq!((propagation.form(), propagation.commands()), (Propagated::Nothing, (&b""[..], 0)));
     propagation.begin(true);
     assert_eq!(propagation.form(), Propagated::Verbatim);

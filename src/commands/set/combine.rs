@@ -9,10 +9,10 @@ use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, SetRef};
 
 /// Up to this many sets, a union is deduplicated by probing the preceding sets. A union of more sets is built first.
-const MOST_LOOKED_THROUGH: usize = 8;
+const MAX_PROBED_SETS: usize = 8;
 
 /// Checks that each key is a set or missing, which counts as a read of each. Returns the keys that exist.
-fn check<'a>(keys: &mut KeyView<'_>, args: &Args<'a>, from: usize, count: usize) -> Result<Vec<&'a [u8]>, WrongType> {
+fn existing_sets<'a>(keys: &mut KeyView<'_>, args: &Args<'a>, from: usize, count: usize) -> Result<Vec<&'a [u8]>, WrongType> {
     // Expire members before reading any key: a key that is named twice must not disappear after it was found.
     args.iter_from(from).take(count).for_each(|name| keys.expire_fields(name, std::iter::empty()));
     let mut existing = Vec::with_capacity(count);
@@ -36,7 +36,7 @@ fn smallest_first<'k>(
     from: usize,
     count: usize,
 ) -> Result<Option<Vec<SetRef<'k>>>, WrongType> {
-    let existing = check(keys, args, from, count)?;
+    let existing = existing_sets(keys, args, from, count)?;
     if existing.len() < count {
         return Ok(None);
     }
@@ -46,7 +46,7 @@ fn smallest_first<'k>(
 }
 
 /// Iterates over the intersection of `sets`.
-fn common<'k>(sets: &[SetRef<'k>]) -> impl Iterator<Item = Item<'k>> {
+fn intersection<'k>(sets: &[SetRef<'k>]) -> impl Iterator<Item = Item<'k>> {
     let (smallest, others) = sets.split_first().map_or((SetRef::NONE, sets), |(first, rest)| (*first, rest));
     smallest.iter().filter(move |member| others.iter().all(|set| set.contains_item(*member)))
 }
@@ -61,7 +61,7 @@ pub fn sinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     ctx.out.set_counted(|out| {
         let mut count = 0;
-        for member in common(&sets) {
+        for member in intersection(&sets) {
             write_member(out, member);
             count += 1;
         }
@@ -90,7 +90,7 @@ pub fn sintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     let sets = smallest_first(&mut ctx.keys, args, 2, count)?.unwrap_or_default();
     let max_count = if max_count == 0 { usize::MAX } else { max_count };
-    let found = common(&sets).take(max_count).count();
+    let found = intersection(&sets).take(max_count).count();
     ctx.out.int(found as i64);
     Ok(())
 }
@@ -100,14 +100,14 @@ pub fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = &ctx.encodings.set;
     let sets = smallest_first(&mut ctx.keys, args, 2, args.len() - 2)?.unwrap_or_default();
     let mut result = match sets.first() {
-        Some(SetRef::Compact(bytes)) if compact::is_integers(bytes) => Draft::integers(),
+        Some(SetRef::Compact(bytes)) if compact::is_intset(bytes) => Draft::integers(),
         Some(SetRef::Compact(_) | SetRef::Full(_) | SetRef::Live(..)) | None => Draft::Compact(compact::list()),
     };
     let mut room = [0; _];
-    for member in common(&sets) {
+    for member in intersection(&sets) {
         result.add(member.text(&mut room), limits);
     }
-    let result = with_integers_as_such(result, limits);
+    let result = to_intset_if_possible(result, limits);
     if depends_on_time(&sets) {
         propagate_result(ctx, args.get(1), &result);
     }
@@ -116,7 +116,7 @@ pub fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Converts a set to the integer encoding if it holds only integers and is small enough.
-fn with_integers_as_such(draft: Draft, limits: &Limits) -> Draft {
+fn to_intset_if_possible(draft: Draft, limits: &Limits) -> Draft {
     match draft {
         Draft::Compact(mut bytes) => {
             compact::to_integers(&mut bytes, limits);
@@ -138,9 +138,9 @@ fn with_integers_as_such(draft: Draft, limits: &Limits) -> Draft {
 
 /// SUNION key [key ...]
 pub fn sunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let existing = check(&mut ctx.keys, args, 1, args.len() - 1)?;
+    let existing = existing_sets(&mut ctx.keys, args, 1, args.len() - 1)?;
     let sets = sets_at(&ctx.keys, &existing);
-    if sets.len() > MOST_LOOKED_THROUGH {
+    if sets.len() > MAX_PROBED_SETS {
         write_all(&mut ctx.out, &union(&sets, &ctx.encodings.set));
         return Ok(());
     }
@@ -168,7 +168,7 @@ fn union(sets: &[SetRef<'_>], limits: &Limits) -> Draft {
 
 /// SUNIONSTORE destination key [key ...]
 pub fn sunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let existing = check(&mut ctx.keys, args, 2, args.len() - 2)?;
+    let existing = existing_sets(&mut ctx.keys, args, 2, args.len() - 2)?;
     let sets = sets_at(&ctx.keys, &existing);
     let all = union(&sets, &ctx.encodings.set);
     if depends_on_time(&sets) {
@@ -187,7 +187,7 @@ struct Difference<'k> {
 impl<'k> Difference<'k> {
     fn new(keys: &'k mut KeyView<'_>, args: &Args<'_>, first: usize) -> Result<Self, WrongType> {
         let from = args.get(first);
-        let existing = check(keys, args, first, args.len() - first)?;
+        let existing = existing_sets(keys, args, first, args.len() - first)?;
         let mut sets = sets_at(keys, &existing).into_iter();
         // Subtracting a set from itself leaves nothing.
         let is_empty = existing.first() != Some(&from) || existing[1..].contains(&from);
@@ -199,7 +199,7 @@ impl<'k> Difference<'k> {
 
     /// Returns whether to remove the other sets' members from a copy of the first set, instead of probing them for each
     /// of its members. The heuristic matches Redis, because it can affect the encoding of a stored result.
-    fn is_subtracted(&self) -> bool {
+    fn should_subtract(&self) -> bool {
         let looked_for = self.from.len() * (1 + self.others.len()) / 2;
         looked_for > self.from.len() + self.others.iter().map(|set| set.len()).sum::<usize>()
     }
@@ -214,7 +214,7 @@ impl<'k> Difference<'k> {
     fn result(&mut self, limits: &Limits) -> Draft {
         let mut result = Draft::integers();
         let mut room = [0; _];
-        if !self.is_subtracted() {
+        if !self.should_subtract() {
             for member in self.members() {
                 result.add(member.text(&mut room), limits);
             }
@@ -236,7 +236,7 @@ impl<'k> Difference<'k> {
 /// SDIFF key [key ...]
 pub fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 1)?;
-    if difference.is_subtracted() {
+    if difference.should_subtract() {
         write_all(&mut ctx.out, &difference.result(&ctx.encodings.set));
         return Ok(());
     }

@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{add, event, expire_and_read, found, remove, tell_removed};
+use super::{add, event, expire_and_read, found, remove, notify_removed};
 use crate::commands::field_options::{
     AddOptions, CONDITION_NOT_MET, DELETED, DONE, ExpireOptions, Lifetime, MEMBERS, NO_EXPIRY, NO_FIELD, field_time,
 };
 use crate::commands::options::TimeForm;
 use crate::commands::{Ctx, Outcome};
-use crate::keyspace::{HeldMut, KeyView, WrongType};
+use crate::keyspace::{CollectionMut, KeyView, WrongType};
 use crate::resp::Args;
 use crate::types::set::{Set, SetRef};
 
@@ -20,15 +20,15 @@ pub(super) fn change_expiries<R>(
     key: &[u8],
     change: impl FnOnce(&mut Set) -> R,
 ) -> Result<Option<R>, WrongType> {
-    Ok(match keys.collection_to_change::<Set>(key)? {
+    Ok(match keys.collection_for_write::<Set>(key)? {
         None => None,
-        Some(HeldMut::Packed(bytes)) => {
+        Some(CollectionMut::Packed(bytes)) => {
             let mut set = Set::from_compact(bytes);
             let result = change(&mut set);
             keys.set_full(key, set);
             Some(result)
         }
-        Some(HeldMut::Full(set)) => {
+        Some(CollectionMut::Full(set)) => {
             let before = set.earliest_expiry();
             let result = change(set);
             let after = set.earliest_expiry();
@@ -62,7 +62,7 @@ pub fn spexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
     let key = args.get(1);
     // The type is checked before the arguments.
-    ctx.keys.collection_to_change::<Set>(key)?;
+    ctx.keys.collection_for_write::<Set>(key)?;
     let at_ms = field_time(form, args.get(2), ctx.keys.now_ms(), command)?;
     let options = ExpireOptions::parse(args, &MEMBERS)?;
     ctx.keys.expire_fields(key, options.fields());
@@ -89,7 +89,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
 /// SPERSIST key MEMBERS nummembers member [member ...]
 pub fn spersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    ctx.keys.collection_to_change::<Set>(key)?;
+    ctx.keys.collection_for_write::<Set>(key)?;
     let first = MEMBERS.first(args, 2)?;
     ctx.keys.expire_fields(key, args.iter_from(first));
     let set = found(&ctx.keys, key).unwrap_or(SetRef::NONE);
@@ -117,7 +117,7 @@ pub fn saddex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = AddOptions::parse(args, &MEMBERS, ctx.keys.now_ms())?;
     ctx.keys.expire_fields(key, options.fields());
-    ctx.keys.collection_to_change::<Set>(key)?;
+    ctx.keys.collection_for_write::<Set>(key)?;
     let set = found(&ctx.keys, key).unwrap_or(SetRef::NONE);
     if !options.allow(|member| set.contains(member)) {
         ctx.out.int(0);
@@ -130,7 +130,7 @@ pub fn saddex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             expire_at(ctx, key, &options.fields().collect(), at_ms)?;
         }
         Lifetime::Keep => add_all(ctx, key, &options)?,
-        Lifetime::Unsaid => {
+        Lifetime::Unspecified => {
             let expiring = options.fields().filter(|member| set.expiry(member).is_some()).collect();
             add_all(ctx, key, &options)?;
             persist(ctx, key, &expiring)?;
@@ -152,7 +152,7 @@ fn add_all(ctx: &mut Ctx<'_>, key: &[u8], options: &AddOptions<'_>) -> Outcome {
 
 fn delete(ctx: &mut Ctx<'_>, key: &[u8], members: &BTreeSet<&[u8]>) -> Outcome {
     let removed = remove(&mut ctx.keys, key, members.iter().copied())?;
-    tell_removed(ctx, key, removed);
+    notify_removed(ctx, key, removed);
     ctx.changed(removed.count);
     ctx.propagate_in_chunks(&[b"SREM", key], members.iter());
     Ok(())

@@ -19,20 +19,20 @@ pub use combine::{sdiff, sdiffstore, sinter, sintercard, sinterstore, smembers, 
 pub use expiry::{saddex, sexpire, sexpireat, sexpiretime, spersist, spexpire, spexpireat, spexpiretime, spttl, sttl};
 pub use random::{spop, srandmember};
 
-use super::scan_options::{self, Beside, ScanOptions};
+use super::scan_options::{self, ScanPayload, ScanOptions};
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, Held, HeldMut, KeyView, WrongType};
+use crate::keyspace::{EventClass, CollectionRef, CollectionMut, KeyView, WrongType};
 use crate::resp::{Args, Writer};
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, Set, SetRef};
 
 /// Returns a view of a set in either encoding that hides expired members.
-fn set_of(held: Held<'_, Set>, now_ms: u64) -> SetRef<'_> {
+fn set_of(held: CollectionRef<'_, Set>, now_ms: u64) -> SetRef<'_> {
     match held {
-        Held::Packed(bytes) => SetRef::Compact(bytes),
-        Held::Full(set) => SetRef::at(set, now_ms),
+        CollectionRef::Packed(bytes) => SetRef::Compact(bytes),
+        CollectionRef::Full(set) => SetRef::at(set, now_ms),
     }
 }
 
@@ -52,7 +52,7 @@ fn expire_and_read<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<S
 
 /// Returns the set at a key that was already looked up.
 fn found<'k>(keys: &'k KeyView<'_>, key: &[u8]) -> Option<SetRef<'k>> {
-    keys.found(key).map(|held| set_of(held, keys.fields_now_ms()))
+    keys.peek_collection(key).map(|held| set_of(held, keys.fields_now_ms()))
 }
 
 #[inline]
@@ -92,21 +92,21 @@ fn add<'m>(
     let (count, mut members) = (members.len(), members.peekable());
     let Some(&first) = members.peek() else { return Ok(0) };
     with_scratch(|room| {
-        let mut draft = match keys.collection_to_change::<Set>(key)? {
-            Some(HeldMut::Full(set)) => {
+        let mut draft = match keys.collection_for_write::<Set>(key)? {
+            Some(CollectionMut::Full(set)) => {
                 let added = members.filter(|member| set.add(member)).count();
                 if added > 0 {
                     keys.changed(key);
                 }
                 return Ok(added as u64);
             }
-            Some(HeldMut::Packed(bytes)) => {
+            Some(CollectionMut::Packed(bytes)) => {
                 if count == 1 && compact::contains(bytes, Item::of(first)) {
                     return Ok(0);
                 }
                 room.extend_from_slice(bytes);
                 let mut draft = Draft::Compact(std::mem::take(room));
-                draft.expect(count, limits);
+                draft.prepare_for(count, limits);
                 draft
             }
             None => Draft::for_members_in(std::mem::take(room), first, count, limits),
@@ -124,7 +124,7 @@ fn add<'m>(
 struct Removed {
     count: u64,
     /// Whether the set became empty and its key was deleted.
-    with_key: bool,
+    key_deleted: bool,
 }
 
 /// Removes members from the set at `key`, and deletes the key if the set becomes empty.
@@ -134,9 +134,9 @@ fn remove<'m>(
     members: impl Iterator<Item = &'m [u8]>,
 ) -> Result<Removed, WrongType> {
     let mut count = 0;
-    let with_key = with_scratch(|room| match keys.collection_to_change::<Set>(key)? {
+    let with_key = with_scratch(|room| match keys.collection_for_write::<Set>(key)? {
         None => Ok(false),
-        Some(HeldMut::Full(set)) => {
+        Some(CollectionMut::Full(set)) => {
             let before = set.earliest_expiry();
             count = members.filter(|member| set.remove(member)).count() as u64;
             let (after, is_empty) = (set.earliest_expiry(), set.is_empty());
@@ -148,7 +148,7 @@ fn remove<'m>(
             }
             Ok(is_empty)
         }
-        Some(HeldMut::Packed(bytes)) => {
+        Some(CollectionMut::Packed(bytes)) => {
             room.extend_from_slice(bytes);
             for member in members {
                 count += u64::from(compact::remove(room, Item::of(member)));
@@ -165,7 +165,7 @@ fn remove<'m>(
     if with_key {
         keys.remove(key);
     }
-    Ok(Removed { count, with_key })
+    Ok(Removed { count, key_deleted: with_key })
 }
 
 /// SADD key member [member ...]
@@ -186,18 +186,18 @@ pub fn srem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.expire_fields(key, args.iter_from(2));
     let removed = remove(&mut ctx.keys, key, args.iter_from(2))?;
-    tell_removed(ctx, key, removed);
+    notify_removed(ctx, key, removed);
     ctx.changed(removed.count);
     ctx.out.int(removed.count as i64);
     Ok(())
 }
 
 /// Emits the keyspace events for removed members.
-fn tell_removed(ctx: &mut Ctx<'_>, key: &[u8], removed: Removed) {
+fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], removed: Removed) {
     if removed.count > 0 {
         event(ctx, key, "srem");
     }
-    if removed.with_key {
+    if removed.key_deleted {
         ctx.event(key, "del");
     }
 }
@@ -208,22 +208,22 @@ pub fn smove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (source, destination) = (args.get(1), args.get(2));
     ctx.keys.expire_fields(source, args.iter_from(MEMBER));
     ctx.keys.expire_fields(destination, args.iter_from(MEMBER));
-    let expire_at_ms = match ctx.keys.collection_to_change::<Set>(source)? {
+    let expire_at_ms = match ctx.keys.collection_for_write::<Set>(source)? {
         None => {
             ctx.out.int(0);
             return Ok(());
         }
-        Some(HeldMut::Packed(_)) => None,
-        Some(HeldMut::Full(set)) => set.expiry(args.get(MEMBER)),
+        Some(CollectionMut::Packed(_)) => None,
+        Some(CollectionMut::Full(set)) => set.expiry(args.get(MEMBER)),
     };
-    ctx.keys.collection_to_change::<Set>(destination)?;
+    ctx.keys.collection_for_write::<Set>(destination)?;
     if source == destination {
         let is_member = found(&ctx.keys, source).is_some_and(|set| set.contains(args.get(MEMBER)));
         ctx.out.int(is_member.into());
         return Ok(());
     }
     let removed = remove(&mut ctx.keys, source, args.iter_from(MEMBER))?;
-    tell_removed(ctx, source, removed);
+    notify_removed(ctx, source, removed);
     if removed.count > 0 {
         let added = add(&mut ctx.keys, &ctx.encodings.set, destination, args.iter_from(MEMBER))?;
         if added > 0 {
@@ -266,13 +266,13 @@ pub fn smismember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub fn sscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let cursor = scan_options::cursor(args)?;
     let Some(set) = expire_and_read(&mut ctx.keys, args.get(1))? else {
-        scan_options::reply_nothing(&mut ctx.out);
+        scan_options::reply_empty(&mut ctx.out);
         return Ok(());
     };
-    let options = ScanOptions::parse(args, Beside::Nothing)?;
+    let options = ScanOptions::parse(args, ScanPayload::Nothing)?;
     scan_options::reply(&mut ctx.out, |found| {
         let mut emit = |member: &[u8]| {
-            if options.wants(member) {
+            if options.matches(member) {
                 found.push(member);
             }
         };

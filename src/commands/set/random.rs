@@ -7,7 +7,7 @@ use super::{Ctx, Error, Outcome, event, expire_and_read, found, put, remove, wri
 use crate::commands::options::int;
 use crate::commands::repeated::write_repeated;
 use crate::commands::scratch::with_scratch;
-use crate::keyspace::{Dice, HeldMut};
+use crate::keyspace::{Rng, CollectionMut};
 use crate::resp::{Args, Writer};
 use crate::types::Collection;
 use crate::types::lazy_free;
@@ -37,16 +37,16 @@ pub fn spop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 fn pop_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-    let mut dice = ctx.keys.dice();
+    let mut rng = ctx.keys.rng();
     let now_ms = ctx.keys.fields_now_ms();
     let is_empty = with_scratch(|room| {
-        let is_empty = match ctx.keys.collection_to_change::<Set>(key)? {
+        let is_empty = match ctx.keys.collection_for_write::<Set>(key)? {
             None => {
                 ctx.out.null();
                 return Ok(false);
             }
-            Some(HeldMut::Full(set)) if set.earliest_expiry().is_some() => {
-                let Some(member) = set.random_live(now_ms, || dice.roll()) else {
+            Some(CollectionMut::Full(set)) if set.earliest_expiry().is_some() => {
+                let Some(member) = set.random_live(now_ms, || rng.next_u64()) else {
                     ctx.out.null();
                     return Ok(false);
                 };
@@ -55,8 +55,8 @@ fn pop_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
                 ctx.propagate_as(&[b"SREM", key, room]);
                 change_expiries(&mut ctx.keys, key, |set| set.remove(room) && set.is_empty())? == Some(true)
             }
-            Some(HeldMut::Full(set)) => {
-                let member = set.pop_random(|| dice.roll());
+            Some(CollectionMut::Full(set)) => {
+                let member = set.pop_random(|| rng.next_u64());
                 room.extend_from_slice(member.as_ref().map_or(b"", |member| member.name()));
                 let is_empty = set.is_empty();
                 ctx.out.bulk(room);
@@ -64,9 +64,9 @@ fn pop_one(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
                 ctx.keys.changed(key);
                 is_empty
             }
-            Some(HeldMut::Packed(bytes)) => {
+            Some(CollectionMut::Packed(bytes)) => {
                 room.extend_from_slice(bytes);
-                let index = dice.below(compact::len(room));
+                let index = rng.below(compact::len(room));
                 if let Some(member) = compact::nth(room, index) {
                     write_member(&mut ctx.out, member);
                     ctx.propagate_as(&[b"SREM", key, member.text(&mut [0; _])]);
@@ -97,7 +97,7 @@ fn remove_key(ctx: &mut Ctx<'_>, key: &[u8]) {
 
 fn pop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     // A lookup for writing counts no keyspace hit or miss.
-    ctx.keys.collection_to_change::<Set>(key)?;
+    ctx.keys.collection_for_write::<Set>(key)?;
     let set = found(&ctx.keys, key).unwrap_or(SetRef::NONE);
     let len = set.len();
     if count == 0 || len == 0 {
@@ -127,16 +127,16 @@ fn pop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
 }
 
 /// Selection sampling: picks `wanted` of the `left` remaining items uniformly, in one pass.
-struct Draw {
+struct SelectionSampler {
     wanted: usize,
     left: usize,
-    dice: Dice,
+    rng: Rng,
 }
 
-impl Draw {
+impl SelectionSampler {
     /// Returns whether the next item is selected.
     fn takes_next(&mut self) -> bool {
-        let takes = self.dice.below(self.left.max(1)) < self.wanted;
+        let takes = self.rng.below(self.left.max(1)) < self.wanted;
         self.left = self.left.saturating_sub(1);
         self.wanted -= usize::from(takes);
         takes
@@ -144,12 +144,12 @@ impl Draw {
 }
 
 fn pop_from_compact(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
-    let dice = ctx.keys.dice();
+    let rng = ctx.keys.rng();
     with_scratch(|room| {
-        if let Some(HeldMut::Packed(bytes)) = ctx.keys.collection_to_change::<Set>(key)? {
+        if let Some(CollectionMut::Packed(bytes)) = ctx.keys.collection_for_write::<Set>(key)? {
             room.extend_from_slice(bytes);
         }
-        let mut draw = Draw { wanted: count, left: compact::len(room), dice };
+        let mut draw = SelectionSampler { wanted: count, left: compact::len(room), rng };
         let mut to_propagate = Vec::new();
         compact::retain(room, |member| {
             let is_popped = draw.takes_next();
@@ -168,10 +168,10 @@ fn pop_from_compact(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
 }
 
 fn pop_from_full(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
-    let mut dice = ctx.keys.dice();
-    let Some(HeldMut::Full(set)) = ctx.keys.collection_to_change::<Set>(key)? else { return Ok(()) };
+    let mut rng = ctx.keys.rng();
+    let Some(CollectionMut::Full(set)) = ctx.keys.collection_for_write::<Set>(key)? else { return Ok(()) };
     let mut to_propagate = Vec::new();
-    for member in (0..count).map_while(|_| set.pop_random(|| dice.roll())) {
+    for member in (0..count).map_while(|_| set.pop_random(|| rng.next_u64())) {
         ctx.out.bulk(member.name());
         if ctx.propagation.is_some() {
             to_propagate.push(member);
@@ -184,10 +184,10 @@ fn pop_from_full(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
 
 /// Pops from a set that has expiries and more than `count` unexpired members.
 fn pop_live(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
-    let (dice, now_ms) = (ctx.keys.dice(), ctx.keys.fields_now_ms());
-    let Some(HeldMut::Full(set)) = ctx.keys.collection_to_change::<Set>(key)? else { return Ok(()) };
+    let (rng, now_ms) = (ctx.keys.rng(), ctx.keys.fields_now_ms());
+    let Some(CollectionMut::Full(set)) = ctx.keys.collection_for_write::<Set>(key)? else { return Ok(()) };
     let mut popped = Vec::with_capacity(count);
-    pick_distinct(set, now_ms, count, dice, |member| popped.push(member.to_vec()));
+    pick_distinct(set, now_ms, count, rng, |member| popped.push(member.to_vec()));
     popped.iter().for_each(|member| ctx.out.bulk(member));
     remove(&mut ctx.keys, key, popped.iter().map(Vec::as_slice))?;
     ctx.propagate_in_chunks(&[b"SREM", key], popped.iter());
@@ -196,10 +196,10 @@ fn pop_live(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
 
 /// Pops all but `staying` members. The survivors go into a new set, which starts with the compact encoding.
 fn pop_all_but(ctx: &mut Ctx<'_>, key: &[u8], staying: usize) -> Outcome {
-    let mut dice = ctx.keys.dice();
-    let Some(HeldMut::Full(set)) = ctx.keys.collection_to_change::<Set>(key)? else { return Ok(()) };
+    let mut rng = ctx.keys.rng();
+    let Some(CollectionMut::Full(set)) = ctx.keys.collection_for_write::<Set>(key)? else { return Ok(()) };
     let mut rest = Draft::Compact(compact::list());
-    for member in (0..staying).map_while(|_| set.pop_random(|| dice.roll())) {
+    for member in (0..staying).map_while(|_| set.pop_random(|| rng.next_u64())) {
         rest.add(member.name(), &ctx.encodings.set);
     }
     let gone = std::mem::take(set);
@@ -213,10 +213,10 @@ fn pop_all_but(ctx: &mut Ctx<'_>, key: &[u8], staying: usize) -> Outcome {
 /// SRANDMEMBER key [count]
 pub fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let mut dice = ctx.keys.dice();
+    let mut rng = ctx.keys.rng();
     match args.len() {
         2 => {
-            match expire_and_read(&mut ctx.keys, key)?.and_then(|set| set.random(|| dice.roll())) {
+            match expire_and_read(&mut ctx.keys, key)?.and_then(|set| set.random(|| rng.next_u64())) {
                 Some(member) => write_member(&mut ctx.out, member),
                 None => ctx.out.null(),
             }
@@ -231,7 +231,7 @@ pub fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 return Err(TOO_LOW);
             }
             let set = expire_and_read(&mut ctx.keys, key)?.unwrap_or(SetRef::NONE);
-            write_some(&mut ctx.out, set, wanted, dice);
+            write_random(&mut ctx.out, set, wanted, rng);
             Ok(())
         }
         _ => Err(Error::Syntax),
@@ -239,7 +239,7 @@ pub fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Writes random members. A negative `wanted` writes that many with repetition; otherwise up to `wanted` distinct ones.
-fn write_some(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, dice: Dice) {
+fn write_random(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, rng: Rng) {
     let (len, count) = (set.len(), wanted.unsigned_abs() as usize);
     if len == 0 {
         out.array(0);
@@ -249,15 +249,15 @@ fn write_some(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, dice: Dice) {
     {
         let mut live = Set::new();
         all.live(now_ms).for_each(|member| live.push(member));
-        write_some(out, SetRef::Full(&live), wanted, dice);
+        write_random(out, SetRef::Full(&live), wanted, rng);
     } else if wanted < 0 || count == 1 {
         out.array(count);
-        let draw = |out: &mut Writer<'_>, dice: &mut Dice| {
-            if let Some(member) = set.random(|| dice.roll()) {
+        let draw = |out: &mut Writer<'_>, rng: &mut Rng| {
+            if let Some(member) = set.random(|| rng.next_u64()) {
                 write_member(out, member);
             }
         };
-        write_repeated(out, count as u64, dice, draw, |pool| {
+        write_repeated(out, count as u64, rng, draw, |pool| {
             for member in set.iter() {
                 if pool.is_full() {
                     return;
@@ -272,22 +272,22 @@ fn write_some(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, dice: Dice) {
         out.array(count);
         match set {
             SetRef::Compact(bytes) => {
-                let mut draw = Draw { wanted: count, left: len, dice };
+                let mut draw = SelectionSampler { wanted: count, left: len, rng };
                 compact::members(bytes).filter(|_| draw.takes_next()).for_each(|member| write_member(out, member));
             }
-            SetRef::Full(set) => pick_distinct(set, 0, count, dice, |member| out.bulk(member)),
-            SetRef::Live(set, now_ms) => pick_distinct(set, now_ms, count, dice, |member| out.bulk(member)),
+            SetRef::Full(set) => pick_distinct(set, 0, count, rng, |member| out.bulk(member)),
+            SetRef::Live(set, now_ms) => pick_distinct(set, now_ms, count, rng, |member| out.bulk(member)),
         }
     }
 }
 
 /// Picks `count` distinct unexpired members. The set must have more than `count` of them.
-fn pick_distinct(set: &Set, now_ms: u64, count: usize, mut dice: Dice, mut pick: impl FnMut(&[u8])) {
+fn pick_distinct(set: &Set, now_ms: u64, count: usize, mut rng: Rng, mut pick: impl FnMut(&[u8])) {
     let len = set.live_len(now_ms);
     if count * WANTED_ONE_IN > len || len * LIVE_ONE_IN < set.len() {
         let mut all: Vec<&[u8]> = set.live(now_ms).collect();
         for i in 0..count {
-            let other = i + dice.below(all.len() - i);
+            let other = i + rng.below(all.len() - i);
             all.swap(i, other);
             pick(all[i]);
         }
@@ -295,7 +295,7 @@ fn pick_distinct(set: &Set, now_ms: u64, count: usize, mut dice: Dice, mut pick:
     }
     let mut seen = HashSet::with_capacity(count);
     while seen.len() < count {
-        let Some(member) = set.random_live(now_ms, || dice.roll()) else { return };
+        let Some(member) = set.random_live(now_ms, || rng.next_u64()) else { return };
         if seen.insert(member.as_ptr()) {
             pick(member);
         }

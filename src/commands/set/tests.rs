@@ -36,7 +36,7 @@ fn fill(node: &mut Node, key: &str, prefix: &str, count: usize) {
 }
 
 #[test]
-fn members_come_and_go() {
+fn members_are_added_and_removed() {
     let mut node = Node::new();
     assert_eq!(node.ask("sadd s a b a 1"), ":3\r\n");
     assert_eq!(node.ask("sadd s a"), ":0\r\n");
@@ -68,7 +68,7 @@ fn members_come_and_go() {
 }
 
 #[test]
-fn only_sets_are_taken() {
+fn other_types_are_rejected() {
     let mut node = Node::new();
     node.run("set k v");
     node.run("sadd s a");
@@ -173,7 +173,7 @@ fn sets_are_combined() {
 }
 
 #[test]
-fn what_is_stored_replaces_what_was_there() {
+fn a_stored_result_replaces_the_old_value() {
     let mut node = Node::new();
     node.run("sadd s a");
     node.run("set d text");
@@ -242,7 +242,7 @@ fn encodings_change_when_redis_changes_them() {
 }
 
 #[test]
-fn a_table_that_loses_most_members_by_chance_begins_anew() {
+fn popping_most_members_rebuilds_the_set() {
     let mut node = small();
     fill(&mut node, "s", "m", 20);
     node.run("spop s 10");
@@ -253,7 +253,7 @@ fn a_table_that_loses_most_members_by_chance_begins_anew() {
 }
 
 #[test]
-fn members_by_chance() {
+fn random_members() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 60)] {
         let mut node = small();
         fill(&mut node, "s", prefix, count);
@@ -279,7 +279,7 @@ fn members_by_chance() {
 
 /// All members are about equally likely.
 #[test]
-fn chance_is_even() {
+fn random_members_are_uniform() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 60)] {
         let mut node = small();
         fill(&mut node, "s", prefix, count);
@@ -354,7 +354,7 @@ fn replies_of_resp3() {
 }
 
 #[test]
-fn a_walk_passes_every_member() {
+fn a_scan_visits_every_member() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 500)] {
         let mut node = small();
         fill(&mut node, "s", prefix, count);
@@ -398,7 +398,7 @@ fn changes_are_counted_as_in_redis() {
 }
 
 #[test]
-fn replicas_are_told_what_was_popped() {
+fn popped_members_are_propagated() {
     let mut node = Node::new();
     node.run("sadd s a");
     assert_eq!(node.propagated("sadd s b"), ["sadd s b"]);

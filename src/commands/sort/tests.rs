@@ -9,7 +9,7 @@ use crate::types::Collection;
 fn with_list(elements: &[&str]) -> Node {
     let mut node = Node::new();
     node.put("l", |encodings| {
-        let mut list = List::new(encodings.list_plain_ends);
+        let mut list = List::new(encodings.list_compress_depth);
         elements.iter().for_each(|element| list.push(Side::Back, element.as_bytes()));
         list.into_object()
     });
@@ -34,7 +34,7 @@ fn asks(node: &mut Node, cases: &[(&str, &str)]) {
 }
 
 #[test]
-fn lists_by_themselves() {
+fn lists_are_sorted_by_their_elements() {
     let mut node = with_list(&["3", "10", "-1", "2.5", "3", "1e1"]);
     asks(
         &mut node,
@@ -63,7 +63,7 @@ fn lists_by_themselves() {
 }
 
 #[test]
-fn values_elsewhere() {
+fn patterns_read_external_keys() {
     let mut node = with_list(&["1", "2", "3"]);
     for line in ["set w_1 30", "set w_2 20", "set w_3 10", "set o_1 one", "set o_3 three", "set x_2y between"] {
         node.run(line);
@@ -176,7 +176,7 @@ fn calls_are_refused_as_redis_does() {
 }
 
 #[test]
-fn numbers_are_read_as_by_c() {
+fn numbers_are_parsed_like_strtod() {
     for (text, value) in [
         ("", Some(0.0)),
         (" 1", Some(1.0)),
@@ -193,10 +193,10 @@ fn numbers_are_read_as_by_c() {
 }
 
 #[test]
-fn what_leads_elsewhere() {
+fn calls_with_pattern_keys_are_detected() {
     let leads = |line: &str| {
         let args: crate::resp::OwnedArgs = line.split(' ').collect();
-        looks_elsewhere("sort", &args.args())
+        uses_pattern_keys("sort", &args.args())
     };
     for line in ["sort k by w_*", "sort k get #  get w_*", "sort k get h_*->f"] {
         assert!(leads(&line.replace("  ", " ")), "{line}");

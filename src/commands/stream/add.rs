@@ -1,7 +1,7 @@
 //! XADD and XTRIM.
 
 use super::delete::{Effects, References};
-use super::{INVALID_ID, event, parse_id, stream_to_change, write_id};
+use super::{INVALID_ID, event, parse_id, stream_for_write, write_id};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::KeyView;
@@ -9,9 +9,9 @@ use crate::resp::Args;
 use crate::types::stream::{AppendError, BlockLimits, Id, Keep, MAX_ID_TEXT, NewId, Precision, Stream};
 
 /// An approximate trim without LIMIT removes at most the entries of this many full blocks.
-const BLOCKS_A_TRIM: u64 = 100;
-const ENTRIES_A_TRIM: u64 = 10_000;
-const MOST_ENTRIES_A_TRIM: u64 = 1_000_000;
+const BLOCKS_PER_TRIM: u64 = 100;
+const DEFAULT_ENTRIES_PER_TRIM: u64 = 10_000;
+const MAX_ENTRIES_PER_TRIM: u64 = 1_000_000;
 
 #[derive(Clone, Copy)]
 struct Trim {
@@ -67,7 +67,7 @@ struct Options {
 impl Options {
     /// Parses the option at argument `i`. Returns the number of arguments it consumes, or `None` if it is not an
     /// option.
-    fn take(&mut self, args: &Args<'_>, i: usize) -> Result<Option<usize>, Error> {
+    fn parse_option(&mut self, args: &Args<'_>, i: usize) -> Result<Option<usize>, Error> {
         let remaining = args.len() - i - 1;
         let is_maxlen = args.is(i, "maxlen");
         if remaining > 0 && (is_maxlen || args.is(i, "minid")) {
@@ -115,7 +115,7 @@ impl Options {
             (false, _) => Precision::Exact,
             (true, _) if is_from_primary => Precision::WholeBlocks { limit: 0 },
             (true, Some(limit)) => Precision::WholeBlocks { limit },
-            (true, None) => Precision::WholeBlocks { limit: usual_limit(limits) },
+            (true, None) => Precision::WholeBlocks { limit: default_limit(limits) },
         };
         Ok(Some(Trim { keep, precision, references: self.references.unwrap_or(References::Keep) }))
     }
@@ -126,15 +126,15 @@ fn maxlen(arg: &[u8]) -> Result<Keep, Error> {
     Ok(Keep::Last(entries))
 }
 
-fn usual_limit(limits: BlockLimits) -> u64 {
-    match BLOCKS_A_TRIM * u64::from(limits.max_entries) {
-        0 => ENTRIES_A_TRIM,
-        entries => entries.min(MOST_ENTRIES_A_TRIM),
+fn default_limit(limits: BlockLimits) -> u64 {
+    match BLOCKS_PER_TRIM * u64::from(limits.max_entries) {
+        0 => DEFAULT_ENTRIES_PER_TRIM,
+        entries => entries.min(MAX_ENTRIES_PER_TRIM),
     }
 }
 
 /// The parsed arguments of XADD.
-struct Addition<'a> {
+struct AddRequest<'a> {
     new: NewId,
     id_at: usize,
     options: Options,
@@ -142,15 +142,15 @@ struct Addition<'a> {
     args: Args<'a>,
 }
 
-impl<'a> Addition<'a> {
-    fn parse(args: &Args<'a>, keys: &KeyView<'_>, limits: BlockLimits) -> Result<Addition<'a>, Error> {
+impl<'a> AddRequest<'a> {
+    fn parse(args: &Args<'a>, keys: &KeyView<'_>, limits: BlockLimits) -> Result<AddRequest<'a>, Error> {
         let mut options = Options::default();
         let mut i = 2;
         let mut new = None;
         while i < args.len() && new.is_none() {
             if args.get(i) == b"*" {
                 new = Some(NewId::Auto);
-            } else if let Some(taken) = options.take(args, i)? {
+            } else if let Some(taken) = options.parse_option(args, i)? {
                 i += taken;
             } else if args.is(i, "nomkstream") {
                 options.no_mkstream = true;
@@ -167,7 +167,7 @@ impl<'a> Addition<'a> {
         if new == NewId::Given(Id::MIN) {
             return Err(Error::text("ERR The ID specified in XADD must be greater than 0-0"));
         }
-        Ok(Addition { new, id_at: i, options, trim, args: *args })
+        Ok(AddRequest { new, id_at: i, options, trim, args: *args })
     }
 
     fn fields(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a> {
@@ -228,9 +228,9 @@ fn exact_trim<'t>(keep: Keep, number: &'t mut itoa::Buffer, text: &'t mut [u8; M
 /// value [field value ...]
 pub fn xadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = ctx.encodings.stream;
-    let addition = Addition::parse(args, &ctx.keys, limits)?;
+    let addition = AddRequest::parse(args, &ctx.keys, limits)?;
     let (key, now_ms) = (args.get(1), ctx.keys.now_ms());
-    let (id, trimmed) = match stream_to_change(&mut ctx.keys, key)? {
+    let (id, trimmed) = match stream_for_write(&mut ctx.keys, key)? {
         Some(stream) => {
             let done = addition.run(stream, now_ms, limits)?;
             ctx.keys.changed(key);
@@ -262,7 +262,7 @@ pub fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut options = Options::default();
     let mut i = 2;
     while i < args.len() {
-        i += options.take(args, i)?.ok_or(Error::Syntax)?;
+        i += options.parse_option(args, i)?.ok_or(Error::Syntax)?;
     }
     const NO_STRATEGY: Error = Error::text("ERR syntax error, XTRIM must be called with a trimming strategy");
     // For XTRIM, the missing strategy is reported before the missing `~`.
@@ -271,7 +271,7 @@ pub fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     let trim = options.trim(&ctx.keys, ctx.encodings.stream)?.ok_or(NO_STRATEGY)?;
     let key = args.get(1);
-    let trimmed = stream_to_change(&mut ctx.keys, key)?.map(|stream| trim.run(stream));
+    let trimmed = stream_for_write(&mut ctx.keys, key)?.map(|stream| trim.run(stream));
     let entries = trimmed.as_ref().map_or(0, |trimmed| trimmed.entries);
     ctx.out.int(entries as i64);
     if let Some(trimmed) = trimmed.filter(|_| entries > 0) {

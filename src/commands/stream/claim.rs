@@ -1,20 +1,20 @@
 //! Commands on pending entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use super::{
-    Telling, at_most, consumer_at_work, event, no_key_or_group, note_active, now_ms, parse_count, parse_end, parse_id,
-    parse_or, parse_start, stream, stream_to_change, write_entry, write_id,
+    GroupPropagator, count_to_limit, touch_consumer, event, no_key_or_group, note_active, now_ms, parse_count, parse_end, parse_id,
+    parse_int_or, parse_start, stream, stream_for_write, write_entry, write_id,
 };
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
-use crate::types::stream::{Consumer, Entries, Group, Id, Log, Owner, Pending};
+use crate::types::stream::{Consumer, Entries, Group, Id, Log, ConsumerId, Pending};
 
 /// XACK key group id [id ...]
 pub fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let mut acknowledged = 0;
-    if let Some(group) = stream_to_change(&mut ctx.keys, key)?.and_then(|stream| stream.group_mut(args.get(2))) {
+    if let Some(group) = stream_for_write(&mut ctx.keys, key)?.and_then(|stream| stream.group_mut(args.get(2))) {
         // Validate all IDs before acknowledging any.
         args.iter_from(3).try_for_each(|id| parse_id(id).map(drop))?;
         for id in args.iter_from(3) {
@@ -65,7 +65,7 @@ impl<'a> Listing<'a> {
             written += 1;
         };
         let long_enough = |(_, pending): &(Id, Pending)| self.min_idle == 0 || idle(pending, now_ms) >= self.min_idle;
-        let count = at_most(self.count);
+        let count = count_to_limit(self.count);
         match owner.flatten() {
             Some(owner) => {
                 group.pending_of(owner, self.start, self.end).filter(long_enough).take(count).for_each(&mut write);
@@ -101,7 +101,7 @@ pub fn xpending(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn write_summary(out: &mut Writer<'_>, group: &Group) {
     out.array(4);
     out.int(group.pending_len() as i64);
-    let Some((first, last)) = group.pending_edges() else {
+    let Some((first, last)) = group.pending_bounds() else {
         out.null();
         out.null();
         return out.null_array();
@@ -144,16 +144,16 @@ impl Claim {
                 _ if args.is(i - 1, "force") => claim.force = true,
                 _ if args.is(i - 1, "justid") => claim.just_id = true,
                 Some(value) if args.is(i - 1, "idle") => {
-                    let idle = parse_or(value, "ERR Invalid IDLE option argument for XCLAIM")?;
+                    let idle = parse_int_or(value, "ERR Invalid IDLE option argument for XCLAIM")?;
                     claim.delivered_ms = now_ms.wrapping_sub(idle);
                     i += 1;
                 }
                 Some(value) if args.is(i - 1, "time") => {
-                    claim.delivered_ms = parse_or(value, "ERR Invalid TIME option argument for XCLAIM")?;
+                    claim.delivered_ms = parse_int_or(value, "ERR Invalid TIME option argument for XCLAIM")?;
                     i += 1;
                 }
                 Some(value) if args.is(i - 1, "retrycount") => {
-                    let count = parse_or(value, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+                    let count = parse_int_or(value, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
                     claim.deliveries = u64::try_from(count).ok().map(|count| u32::try_from(count).unwrap_or(u32::MAX));
                     i += 1;
                 }
@@ -176,43 +176,43 @@ impl Claim {
 }
 
 /// The outcome of claiming one entry.
-enum Claimed {
+enum ClaimOutcome {
     Taken,
     /// The entry was deleted from the stream, so it was removed from the pending list.
     Gone,
     /// The entry is not pending, or has not been idle for long enough.
-    Left,
+    Skipped,
 }
 
 /// Claims an entry for a consumer.
 fn claim_one(
     log: &Log,
     group: &mut Group,
-    owner: Owner,
+    owner: ConsumerId,
     id: Id,
     claim: Claim,
     now_ms: i64,
-    propagator: &mut Telling<'_, '_>,
-) -> Claimed {
+    propagator: &mut GroupPropagator<'_, '_>,
+) -> ClaimOutcome {
     let found = group.get_pending(id);
     if !log.contains(id) {
-        let Some(pending) = found else { return Claimed::Left };
+        let Some(pending) = found else { return ClaimOutcome::Skipped };
         propagator.claim(group, id, pending);
         group.acknowledge(id);
-        return Claimed::Gone;
+        return ClaimOutcome::Gone;
     }
     let before = match found {
-        Some(pending) if claim.min_idle > 0 && idle(&pending, now_ms) < claim.min_idle => return Claimed::Left,
+        Some(pending) if claim.min_idle > 0 && idle(&pending, now_ms) < claim.min_idle => return ClaimOutcome::Skipped,
         Some(pending) => pending.deliveries,
         // Treat it as if it had just been delivered.
         None if claim.force => 1,
-        None => return Claimed::Left,
+        None => return ClaimOutcome::Skipped,
     };
     let deliveries = claim.deliveries.unwrap_or(before.saturating_add(u32::from(!claim.just_id)));
     let pending = Pending { delivered_ms: claim.delivered_ms, owner, deliveries };
     group.set_pending(id, pending);
     propagator.claim(group, id, pending);
-    Claimed::Taken
+    ClaimOutcome::Taken
 }
 
 fn write_claimed(out: &mut Writer<'_>, log: &Log, id: Id, claim: Claim) {
@@ -230,20 +230,20 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let (key, name) = (args.get(1), args.get(2));
     let Ctx { keys, out, propagation, .. } = ctx;
-    let parts = stream_to_change(keys, key)?.and_then(|stream| stream.parts_mut(name));
+    let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(name));
     let (log, group) = parts.ok_or_else(|| no_key_or_group(key, name))?;
-    let min_idle = parse_or(args.get(4), "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let min_idle = parse_int_or(args.get(4), "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids = args.iter_from(5).take_while(|id| Id::parse(id, 0).is_some()).count();
     let claim = Claim::parse(args, 5 + ids, min_idle, now_ms)?;
 
-    let mut propagator = Telling { propagation: propagation.as_deref_mut(), key, group: name };
-    propagator.instead();
+    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name };
+    propagator.suppress_original();
     let mut changes = 0;
     let mut must_propagate_position = claim.last_id > group.last_id;
     if must_propagate_position {
         group.last_id = claim.last_id;
     }
-    let (owner, is_new) = consumer_at_work(group, args.get(3), now_ms);
+    let (owner, is_new) = touch_consumer(group, args.get(3), now_ms);
     if is_new {
         propagator.consumer(args.get(3));
         changes += 1;
@@ -252,9 +252,9 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for id in args.iter_from(5).take(ids) {
         let id = parse_id(id)?;
         match claim_one(log, group, owner, id, claim, now_ms, &mut propagator) {
-            Claimed::Left => continue,
-            Claimed::Gone => {}
-            Claimed::Taken => {
+            ClaimOutcome::Skipped => continue,
+            ClaimOutcome::Gone => {}
+            ClaimOutcome::Taken => {
                 write_claimed(out, log, id, claim);
                 taken += 1;
             }
@@ -281,9 +281,9 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     /// Pending entries examined per entry that may be claimed.
-    const ATTEMPTS: u64 = 10;
+    const ATTEMPTS_PER_ENTRY: u64 = 10;
     let now_ms = now_ms(&ctx.keys);
-    let min_idle = parse_or(args.get(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let min_idle = parse_int_or(args.get(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = parse_start(args.get(5))?;
     let mut count = 100;
     let mut just_id = false;
@@ -300,12 +300,12 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     let (key, name) = (args.get(1), args.get(2));
     let Ctx { keys, out, propagation, .. } = ctx;
-    let parts = stream_to_change(keys, key)?.and_then(|stream| stream.parts_mut(name));
+    let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(name));
     let (log, group) = parts.ok_or_else(|| no_key_or_group(key, name))?;
 
-    let mut propagator = Telling { propagation: propagation.as_deref_mut(), key, group: name };
-    propagator.instead();
-    let (owner, is_new) = consumer_at_work(group, args.get(3), now_ms);
+    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name };
+    propagator.suppress_original();
+    let (owner, is_new) = touch_consumer(group, args.get(3), now_ms);
     let mut changes = u64::from(is_new);
     if is_new {
         propagator.consumer(args.get(3));
@@ -313,7 +313,7 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let claim = Claim { min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id, last_id: Id::MIN };
     let (mark, mut taken) = (out.mark(), 0);
     let mut gone = Vec::new();
-    let mut attempts = count * ATTEMPTS;
+    let mut attempts = count * ATTEMPTS_PER_ENTRY;
     let mut next = Some(start);
     let following = |group: &Group, from: Option<Id>| Some(group.pending(from?, Id::MAX).next()?.0);
     while attempts > 0
@@ -323,9 +323,9 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         attempts -= 1;
         next = id.next();
         match claim_one(log, group, owner, id, claim, now_ms, &mut propagator) {
-            Claimed::Left => continue,
-            Claimed::Gone => gone.push(id),
-            Claimed::Taken => {
+            ClaimOutcome::Skipped => continue,
+            ClaimOutcome::Gone => gone.push(id),
+            ClaimOutcome::Taken => {
                 write_claimed(out, log, id, claim);
                 taken += 1;
             }
@@ -354,7 +354,7 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// Parses the COUNT of XAUTOCLAIM.
 fn claim_count(arg: &[u8]) -> Result<u64, Error> {
     /// A larger count would overflow in Redis.
-    const MOST: i64 = i64::MAX / 16;
-    let count = parse_i64(arg).filter(|count| (1..=MOST).contains(count));
+    const MAX_COUNT: i64 = i64::MAX / 16;
+    let count = parse_i64(arg).filter(|count| (1..=MAX_COUNT).contains(count));
     count.map(|count| count as u64).ok_or(Error::text("ERR COUNT must be > 0"))
 }

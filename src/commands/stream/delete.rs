@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::{event, parse_id, stream_to_change};
+use super::{event, parse_id, stream_for_write};
 use crate::commands::options::{int, keyword};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
@@ -113,7 +113,7 @@ impl Effects {
     }
 
     /// Emits the keyspace event for XDELEX or XACKDEL and propagates its effects.
-    fn announce(&self, ctx: &mut Ctx<'_>, key: &[u8]) {
+    fn notify_and_propagate(&self, ctx: &mut Ctx<'_>, key: &[u8]) {
         if !self.deleted.is_empty() {
             ctx.keys.changed(key);
             event(&mut ctx.keys, key, "xdel");
@@ -127,7 +127,7 @@ impl Effects {
 /// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
 pub fn xdelex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let stream = stream_to_change(&mut ctx.keys, key)?;
+    let stream = stream_for_write(&mut ctx.keys, key)?;
     let (references, ids) = parse_options(args, 2)?;
     let Some(stream) = stream else { return reply_not_found(ctx, ids) };
     let ids = parse_ids(args, ids)?;
@@ -139,14 +139,14 @@ pub fn xdelex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if references == References::Delete {
         effects.acknowledge_in_all_groups(stream, &ids);
     }
-    effects.announce(ctx, key);
+    effects.notify_and_propagate(ctx, key);
     Ok(())
 }
 
 /// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
 pub fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, group) = (args.get(1), args.get(2));
-    let stream = stream_to_change(&mut ctx.keys, key)?.filter(|stream| stream.group(group).is_some());
+    let stream = stream_for_write(&mut ctx.keys, key)?.filter(|stream| stream.group(group).is_some());
     let (references, ids) = parse_options(args, 3)?;
     let Some(stream) = stream else { return reply_not_found(ctx, ids) };
     let ids = parse_ids(args, ids)?;
@@ -166,7 +166,7 @@ pub fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         effects.acknowledge_in_all_groups(stream, &acknowledged);
     }
     effects.acknowledged.push((group.to_vec(), acknowledged));
-    effects.announce(ctx, key);
+    effects.notify_and_propagate(ctx, key);
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! XGROUP: creates, modifies and deletes consumer groups and their consumers.
 
-use super::{event, no_group, now_ms, parse_id, stream_to_change};
+use super::{event, no_group, now_ms, parse_id, stream_for_write};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::Args;
@@ -51,27 +51,27 @@ impl Options {
 }
 
 /// Returns the stream at `key`, or an error if it is missing.
-fn required<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<&'k mut Stream, Error> {
-    stream_to_change(&mut ctx.keys, key)?.ok_or(NO_KEY)
+fn required_stream<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<&'k mut Stream, Error> {
+    stream_for_write(&mut ctx.keys, key)?.ok_or(NO_KEY)
 }
 
 /// Returns the group that `args` names, or an error if it is missing.
 fn required_group<'k>(ctx: &'k mut Ctx<'_>, args: &Args<'_>) -> Result<&'k mut Group, Error> {
     let (key, name) = (args.get(2), args.get(3));
-    required(ctx, key)?.group_mut(name).ok_or_else(|| no_group(key, name))
+    required_stream(ctx, key)?.group_mut(name).ok_or_else(|| no_group(key, name))
 }
 
 /// XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]
 pub fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     /// The argument count with every option given once.
-    const MOST_ARGS: usize = 8;
+    const MAX_ARGS: usize = 8;
     let options = Options::parse(args, true)?;
     let (key, name) = (args.get(2), args.get(3));
-    let stream = stream_to_change(&mut ctx.keys, key)?;
+    let stream = stream_for_write(&mut ctx.keys, key)?;
     if stream.is_none() && !options.mkstream {
         return Err(NO_KEY);
     }
-    if args.len() > MOST_ARGS {
+    if args.len() > MAX_ARGS {
         return Err(Error::subcommand_syntax(args));
     }
     let last_id = match args.get(4) {
@@ -99,7 +99,7 @@ pub fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// XGROUP SETID key group <id | $> [ENTRIESREAD entries-read]
 pub fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, false)?;
-    let stream = required(ctx, args.get(2))?;
+    let stream = required_stream(ctx, args.get(2))?;
     let (last_id, entries_read) = (stream.log().last_id(), options.entries_read_of(stream));
     let group = required_group(ctx, args)?;
     if args.len() != 5 && args.len() != 7 {
@@ -119,7 +119,7 @@ pub fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// XGROUP DESTROY key group
 pub fn xgroup_destroy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(2);
-    let removed = required(ctx, key)?.remove_group(args.get(3));
+    let removed = required_stream(ctx, key)?.remove_group(args.get(3));
     let destroyed = removed.is_some();
     if let Some(removed) = removed {
         lazy_free::free_later(Box::new(removed.into_object()));

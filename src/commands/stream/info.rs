@@ -1,13 +1,13 @@
 //! XINFO: introspection of a stream, its groups and their consumers.
 
-use super::{at_most, no_group, now_ms, stream, write_entries, write_entry, write_id};
+use super::{count_to_limit, no_group, now_ms, stream, write_entries, write_entry, write_id};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::{Args, Writer};
 use crate::types::stream::{Consumer, Entries, Group, Id, Log, Stream};
 
 /// Entries per list that FULL shows without a COUNT.
-const SHOWN: u64 = 10;
+const DEFAULT_FULL_COUNT: u64 = 10;
 
 const ID_BYTES: usize = size_of::<Id>();
 
@@ -69,8 +69,8 @@ pub fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let stream = stream(&mut ctx.keys, args.get(2))?.ok_or(Error::NoSuchKey)?;
     let full = match args.len() {
         3 => None,
-        4 if args.is(3, "full") => Some(SHOWN),
-        6 if args.is(3, "full") && args.is(4, "count") => Some(u64::try_from(int(args.get(5))?).unwrap_or(SHOWN)),
+        4 if args.is(3, "full") => Some(DEFAULT_FULL_COUNT),
+        6 if args.is(3, "full") && args.is(4, "count") => Some(u64::try_from(int(args.get(5))?).unwrap_or(DEFAULT_FULL_COUNT)),
         _ => return Err(Error::subcommand_syntax(args)),
     };
     let (out, log) = (&mut ctx.out, stream.log());
@@ -90,7 +90,7 @@ pub fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     out.bulk_str("recorded-first-entry-id");
     write_id(out, log.first_id());
     match full {
-        Some(count) => write_full(out, stream, at_most(count)),
+        Some(count) => write_full(out, stream, count_to_limit(count)),
         None => write_edges(out, stream),
     }
     Ok(())

@@ -34,11 +34,11 @@ use super::error::c_string;
 use super::options::int;
 use super::propagation::Propagation;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, Held, HeldMut, KeyView};
+use crate::keyspace::{EventClass, CollectionRef, CollectionMut, KeyView};
 use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
 use crate::types::packed::Item;
-use crate::types::stream::{BoundError, Entries, Entry, Group, Id, MAX_ID_TEXT, Owner, Pending, SetIdError, Stream};
+use crate::types::stream::{BoundError, Entries, Entry, Group, Id, MAX_ID_TEXT, ConsumerId, Pending, SetIdError, Stream};
 
 const INVALID_ID: Error = Error::text("ERR Invalid stream ID specified as stream command argument");
 
@@ -46,17 +46,17 @@ const INVALID_ID: Error = Error::text("ERR Invalid stream ID specified as stream
 fn stream<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k Stream>, Error> {
     Ok(match keys.collection::<Stream>(key)? {
         None => None,
-        Some(Held::Full(stream)) => Some(stream),
-        Some(Held::Packed(_)) => unreachable!("no packed form of a stream"),
+        Some(CollectionRef::Full(stream)) => Some(stream),
+        Some(CollectionRef::Packed(_)) => unreachable!("no packed form of a stream"),
     })
 }
 
 /// Looks up the stream at `key` for writing.
-fn stream_to_change<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k mut Stream>, Error> {
-    Ok(match keys.collection_to_change::<Stream>(key)? {
+fn stream_for_write<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<&'k mut Stream>, Error> {
+    Ok(match keys.collection_for_write::<Stream>(key)? {
         None => None,
-        Some(HeldMut::Full(stream)) => Some(stream),
-        Some(HeldMut::Packed(_)) => unreachable!("no packed form of a stream"),
+        Some(CollectionMut::Full(stream)) => Some(stream),
+        Some(CollectionMut::Packed(_)) => unreachable!("no packed form of a stream"),
     })
 }
 
@@ -73,7 +73,7 @@ fn parse_id(arg: &[u8]) -> Result<Id, Error> {
 /// Parses the start of an ID range.
 fn parse_start(arg: &[u8]) -> Result<Id, Error> {
     Id::parse_start(arg).map_err(|error| match error {
-        BoundError::NoId => INVALID_ID,
+        BoundError::InvalidId => INVALID_ID,
         BoundError::Empty => Error::text("ERR invalid start ID for the interval"),
     })
 }
@@ -81,7 +81,7 @@ fn parse_start(arg: &[u8]) -> Result<Id, Error> {
 /// Parses the end of an ID range.
 fn parse_end(arg: &[u8]) -> Result<Id, Error> {
     Id::parse_end(arg).map_err(|error| match error {
-        BoundError::NoId => INVALID_ID,
+        BoundError::InvalidId => INVALID_ID,
         BoundError::Empty => Error::text("ERR invalid end ID for the interval"),
     })
 }
@@ -92,7 +92,7 @@ fn parse_count(arg: &[u8]) -> Result<u64, Error> {
 }
 
 /// Parses an integer, failing with the given error text.
-fn parse_or(arg: &[u8], error: &'static str) -> Result<i64, Error> {
+fn parse_int_or(arg: &[u8], error: &'static str) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::text(error))
 }
 
@@ -138,12 +138,12 @@ fn write_entries(out: &mut Writer<'_>, mut entries: impl Entries, max_count: usi
 }
 
 /// Converts a COUNT to a limit. 0 means unlimited.
-fn at_most(count: u64) -> usize {
+fn count_to_limit(count: u64) -> usize {
     if count == 0 { usize::MAX } else { usize::try_from(count).unwrap_or(usize::MAX) }
 }
 
 /// Finds or creates the named consumer and updates its seen time. Also returns whether it is new.
-fn consumer_at_work(group: &mut Group, name: &[u8], now_ms: i64) -> (Owner, bool) {
+fn touch_consumer(group: &mut Group, name: &[u8], now_ms: i64) -> (ConsumerId, bool) {
     if let Some(owner) = group.find_consumer(name) {
         if let Some(consumer) = group.consumer_mut(owner) {
             consumer.seen_ms = now_ms;
@@ -157,24 +157,24 @@ fn consumer_at_work(group: &mut Group, name: &[u8], now_ms: i64) -> (Owner, bool
 }
 
 /// Records that a consumer received an entry.
-fn note_active(group: &mut Group, owner: Owner, now_ms: i64) {
+fn note_active(group: &mut Group, owner: ConsumerId, now_ms: i64) {
     if let Some(consumer) = group.consumer_mut(owner) {
         consumer.active_ms = now_ms;
     }
 }
 
 /// Propagates changes to one consumer group of a stream.
-struct Telling<'p, 'a> {
+struct GroupPropagator<'p, 'a> {
     propagation: Option<&'p mut Propagation>,
     key: &'a [u8],
     group: &'a [u8],
 }
 
-impl Telling<'_, '_> {
+impl GroupPropagator<'_, '_> {
     /// Suppresses the original command, so that only the following calls are propagated.
-    fn instead(&mut self) {
+    fn suppress_original(&mut self) {
         if let Some(propagation) = &mut self.propagation {
-            propagation.nothing();
+            propagation.suppress();
         }
     }
 
@@ -240,7 +240,7 @@ pub fn xlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub fn xdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let mut deleted = 0;
-    if let Some(stream) = stream_to_change(&mut ctx.keys, key)? {
+    if let Some(stream) = stream_for_write(&mut ctx.keys, key)? {
         args.iter_from(2).try_for_each(|id| parse_id(id).map(drop))?;
         for id in args.iter_from(2) {
             deleted += u64::from(stream.log_mut().delete(parse_id(id)?));
@@ -278,7 +278,7 @@ pub fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
     }
     let key = args.get(1);
-    let log = stream_to_change(&mut ctx.keys, key)?.ok_or(Error::NoSuchKey)?.log_mut();
+    let log = stream_for_write(&mut ctx.keys, key)?.ok_or(Error::NoSuchKey)?.log_mut();
     if checks_deleted && id < log.max_deleted_id() {
         return Err(Error::text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }

@@ -1,29 +1,29 @@
 //! XRANGE and XREVRANGE.
 
-use super::{at_most, parse_count, parse_end, parse_start, stream, write_entries};
+use super::{count_to_limit, parse_count, parse_end, parse_start, stream, write_entries};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 
 /// XRANGE key start end [COUNT count]
 pub fn xrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    range(ctx, args, Direction::Up)
+    range(ctx, args, Direction::Forward)
 }
 
 /// XREVRANGE key end start [COUNT count]
 pub fn xrevrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    range(ctx, args, Direction::Down)
+    range(ctx, args, Direction::Reverse)
 }
 
 #[derive(Clone, Copy)]
 enum Direction {
-    Up,
-    Down,
+    Forward,
+    Reverse,
 }
 
 fn range(ctx: &mut Ctx<'_>, args: &Args<'_>, direction: Direction) -> Outcome {
     let (start, end) = match direction {
-        Direction::Up => (args.get(2), args.get(3)),
-        Direction::Down => (args.get(3), args.get(2)),
+        Direction::Forward => (args.get(2), args.get(3)),
+        Direction::Reverse => (args.get(3), args.get(2)),
     };
     let (start, end) = (parse_start(start)?, parse_end(end)?);
     let mut count = None;
@@ -38,11 +38,11 @@ fn range(ctx: &mut Ctx<'_>, args: &Args<'_>, direction: Direction) -> Outcome {
     let log = stream.log();
     match (count, direction) {
         (Some(0), _) => ctx.out.null_array(),
-        (count, Direction::Up) => {
-            write_entries(&mut ctx.out, log.range(start, end), at_most(count.unwrap_or(0)));
+        (count, Direction::Forward) => {
+            write_entries(&mut ctx.out, log.range(start, end), count_to_limit(count.unwrap_or(0)));
         }
-        (count, Direction::Down) => {
-            write_entries(&mut ctx.out, log.range_reversed(start, end), at_most(count.unwrap_or(0)));
+        (count, Direction::Reverse) => {
+            write_entries(&mut ctx.out, log.range_reversed(start, end), count_to_limit(count.unwrap_or(0)));
         }
     }
     Ok(())

@@ -4,16 +4,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{
-    Telling, at_most, consumer_at_work, event, note_active, now_ms, parse_count, parse_id, stream, stream_to_change,
+    GroupPropagator, count_to_limit, touch_consumer, event, note_active, now_ms, parse_count, parse_id, stream, stream_for_write,
     write_entries, write_entry, write_id,
 };
-use crate::commands::blocking::{AtTimeout, Block, News, until_of_millis};
+use crate::commands::blocking::{TimeoutReply, Block, WakeCondition, deadline_from_millis};
 use crate::commands::error::c_string;
 use crate::commands::keys::KeyRange;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Kind;
 use crate::resp::{Args, OwnedArgs, Proto, Writer};
-use crate::types::stream::{Entries, Group, Id, Log, MAX_ID_TEXT, Owner, Stream};
+use crate::types::stream::{Entries, Group, Id, Log, MAX_ID_TEXT, ConsumerId, Stream};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
@@ -39,7 +39,7 @@ struct Reader<'a> {
 
 /// The keyword of an option.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum Keyword {
     Block,
     Count,
     Group,
@@ -48,15 +48,15 @@ enum Word {
     Streams,
 }
 
-impl Word {
+impl Keyword {
     /// Returns the option at argument `i` and its minimum operand count, or `None` if it is unknown or lacks operands.
-    fn at(args: &Args<'_>, i: usize) -> Option<(Word, usize)> {
-        const WORDS: [(&str, Word, usize); 5] = [
-            ("block", Word::Block, 1),
-            ("count", Word::Count, 1),
-            ("streams", Word::Streams, 1),
-            ("group", Word::Group, 2),
-            ("noack", Word::NoAck, 0),
+    fn at(args: &Args<'_>, i: usize) -> Option<(Keyword, usize)> {
+        const WORDS: [(&str, Keyword, usize); 5] = [
+            ("block", Keyword::Block, 1),
+            ("count", Keyword::Count, 1),
+            ("streams", Keyword::Streams, 1),
+            ("group", Keyword::Group, 2),
+            ("noack", Keyword::NoAck, 0),
         ];
         let remaining = args.len() - i - 1;
         let found = WORDS.iter().find(|(name, _, operands)| remaining >= *operands && args.is(i, name));
@@ -68,8 +68,8 @@ impl Word {
 pub fn streams(args: &Args<'_>) -> Option<KeyRange> {
     let mut i = 1;
     while i < args.len() {
-        match Word::at(args, i)? {
-            (Word::Streams, _) => return KeyRange::row(first_half(args, i + 1)?),
+        match Keyword::at(args, i)? {
+            (Keyword::Streams, _) => return KeyRange::consecutive(first_half(args, i + 1)?),
             (_, operands) => i += 1 + operands,
         }
     }
@@ -99,19 +99,19 @@ impl<'a> Options<'a> {
         let mut options = Options { count: 0, until_ms: None, reader: None, no_ack: false, keys: 0..0 };
         let mut i = 1;
         while i < args.len() {
-            let (word, operands) = Word::at(args, i).ok_or(Error::Syntax)?;
+            let (word, operands) = Keyword::at(args, i).ok_or(Error::Syntax)?;
             match word {
-                Word::Block => options.until_ms = Some(until_of_millis(args.get(i + 1), now_ms)?),
-                Word::Count => options.count = parse_count(args.get(i + 1))?,
-                Word::Group => {
+                Keyword::Block => options.until_ms = Some(deadline_from_millis(args.get(i + 1), now_ms)?),
+                Keyword::Count => options.count = parse_count(args.get(i + 1))?,
+                Keyword::Group => {
                     options.reader = Some(Reader { group: args.get(i + 1), consumer: args.get(i + 2) });
                     only_for_groups(command, "GROUP")?;
                 }
-                Word::NoAck => {
+                Keyword::NoAck => {
                     options.no_ack = true;
                     only_for_groups(command, "NOACK")?;
                 }
-                Word::Streams => {
+                Keyword::Streams => {
                     options.keys = first_half(args, i + 1).ok_or_else(|| unbalanced(command))?;
                     break;
                 }
@@ -162,7 +162,7 @@ pub fn xread(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         let log = stream.log();
         let Some(start) = after.next().filter(|_| log.last_live_id() > Some(after)) else { continue };
         begin_stream(&mut ctx.out, key);
-        write_entries(&mut ctx.out, log.range(start, Id::MAX), at_most(options.count));
+        write_entries(&mut ctx.out, log.range(start, Id::MAX), count_to_limit(options.count));
         served += 1;
     }
     if served > 0 {
@@ -174,8 +174,8 @@ pub fn xread(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return Ok(());
     };
     let after_ids = resolve(ctx, args, &options)?;
-    let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, AtTimeout::NullArray);
-    ctx.block_for(block.with_news(after_ids.into_iter().map(News::After).collect()));
+    let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, TimeoutReply::NullArray);
+    ctx.block_for(block.with_wake_conditions(after_ids.into_iter().map(WakeCondition::After).collect()));
     Ok(())
 }
 
@@ -206,7 +206,7 @@ fn resolve(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &Options<'_>) -> Result<
     }
     if args.iter_from(options.keys.end).any(is_symbol) {
         let mut again = OwnedArgs::default();
-        (0..options.keys.end).for_each(|i| again.push_of(args, i));
+        (0..options.keys.end).for_each(|i| again.push_from(args, i));
         after_ids.iter().for_each(|id| again.push(id.text(&mut [0; MAX_ID_TEXT])));
         ctx.call_again_with(again);
     }
@@ -241,12 +241,12 @@ pub fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         if stream(&mut ctx.keys, key)?.and_then(|stream| stream.group(reader.group)).is_none() {
             return Err(no_group_to_read(key, reader.group));
         }
-        From::parse(args.get(options.id_at(at)))?;
+        ReadFrom::parse(args.get(options.id_at(at)))?;
     }
     ctx.propagate_nothing();
     let (mark, mut served) = (ctx.out.mark(), 0);
     for at in wanted {
-        let from = From::parse(args.get(options.id_at(at)))?;
+        let from = ReadFrom::parse(args.get(options.id_at(at)))?;
         served += usize::from(read_for_group(ctx, args.get(at), reader, from, &options)?);
     }
     if served > 0 {
@@ -257,10 +257,10 @@ pub fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.null_array();
         return Ok(());
     };
-    let news = vec![News::ForGroup(Arc::from(reader.group)); options.keys.len()];
-    let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, AtTimeout::NullArray);
+    let news = vec![WakeCondition::ForGroup(Arc::from(reader.group)); options.keys.len()];
+    let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, TimeoutReply::NullArray);
     // Deleting the stream deletes the group, so the client would otherwise wait in vain.
-    ctx.block_for(block.with_news(news).waking_when_gone());
+    ctx.block_for(block.with_wake_conditions(news).waking_on_delete());
     Ok(())
 }
 
@@ -276,28 +276,28 @@ fn no_group_to_read(key: &[u8], group: &[u8]) -> Error {
 
 /// The position from which a consumer reads.
 #[derive(Clone, Copy)]
-enum From {
+enum ReadFrom {
     /// `>`: entries not yet delivered to any consumer of the group.
     New,
     /// The consumer's own pending entries after this ID.
     History(Id),
 }
 
-impl From {
-    fn parse(id: &[u8]) -> Result<From, Error> {
+impl ReadFrom {
+    fn parse(id: &[u8]) -> Result<ReadFrom, Error> {
         let meaningless = |id: char| {
             Error::with(format!(
                 "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The {id} ID would just return an empty result set."
             ))
         };
         match id {
-            b">" => Ok(From::New),
+            b">" => Ok(ReadFrom::New),
             b"$" => Err(meaningless('$')),
             b"+" => Err(meaningless('+')),
             id => Ok(match parse_id(id)? {
                 // No entry can follow the maximum ID, and Redis treats it as `>`.
-                Id::MAX => From::New,
-                id => From::History(id),
+                Id::MAX => ReadFrom::New,
+                id => ReadFrom::History(id),
             }),
         }
     }
@@ -308,33 +308,33 @@ fn read_for_group(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     reader: Reader<'_>,
-    from: From,
+    from: ReadFrom,
     options: &Options<'_>,
 ) -> Result<bool, Error> {
     let now_ms = now_ms(&ctx.keys);
     let Ctx { keys, out, propagation, .. } = ctx;
-    let parts = stream_to_change(keys, key)?.and_then(|stream| stream.parts_mut(reader.group));
+    let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(reader.group));
     let (log, group) = parts.ok_or_else(|| no_group_to_read(key, reader.group))?;
-    let mut propagator = Telling { propagation: propagation.as_deref_mut(), key, group: reader.group };
-    let (owner, is_new) = consumer_at_work(group, reader.consumer, now_ms);
+    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: reader.group };
+    let (owner, is_new) = touch_consumer(group, reader.consumer, now_ms);
     if is_new {
         propagator.consumer(reader.consumer);
     }
-    let count = at_most(options.count);
+    let count = count_to_limit(options.count);
     let served = match from {
-        From::History(id) => {
+        ReadFrom::History(id) => {
             begin_stream(out, key);
             write_history(out, log, group, owner, id, count, now_ms);
             true
         }
-        From::New if log.last_live_id() > Some(group.last_id) => {
+        ReadFrom::New if log.last_live_id() > Some(group.last_id) => {
             begin_stream(out, key);
-            let acknowledged = if options.no_ack { Acknowledged::AtOnce } else { Acknowledged::Later };
+            let acknowledged = if options.no_ack { Acknowledged::Immediately } else { Acknowledged::Later };
             let delivery = Delivery { log, owner, now_ms, acknowledged };
             delivery.write(out, group, count, &mut propagator);
             true
         }
-        From::New => false,
+        ReadFrom::New => false,
     };
     if is_new {
         event(keys, key, "xgroup-createconsumer");
@@ -344,7 +344,7 @@ fn read_for_group(
 }
 
 /// Redelivers a consumer's pending entries after `id` and writes them to the reply.
-fn write_history(out: &mut Writer<'_>, log: &Log, group: &mut Group, owner: Owner, id: Id, count: usize, now_ms: i64) {
+fn write_history(out: &mut Writer<'_>, log: &Log, group: &mut Group, owner: ConsumerId, id: Id, count: usize, now_ms: i64) {
     let (mark, mut written) = (out.mark(), 0);
     let mut next = id.next();
     let following = |group: &Group, from: Option<Id>| group.consumer(owner)?.pending_ids(from?, Id::MAX).next();
@@ -372,20 +372,20 @@ fn write_history(out: &mut Writer<'_>, log: &Log, group: &mut Group, owner: Owne
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Acknowledged {
     /// NOACK
-    AtOnce,
+    Immediately,
     Later,
 }
 
 /// The delivery of a group's new entries to one of its consumers.
 struct Delivery<'l> {
     log: &'l Log,
-    owner: Owner,
+    owner: ConsumerId,
     now_ms: i64,
     acknowledged: Acknowledged,
 }
 
 impl Delivery<'_> {
-    fn write(&self, out: &mut Writer<'_>, group: &mut Group, count: usize, propagator: &mut Telling<'_, '_>) {
+    fn write(&self, out: &mut Writer<'_>, group: &mut Group, count: usize, propagator: &mut GroupPropagator<'_, '_>) {
         let (mark, mut written) = (out.mark(), 0);
         let Some(start) = group.last_id.next() else { return out.array(0) };
         let mut entries = self.log.range(start, Id::MAX);

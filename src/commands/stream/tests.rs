@@ -61,7 +61,7 @@ fn a_primary_may_give_a_limit_with_an_exact_trim() {
 }
 
 #[test]
-fn what_a_group_reads_goes_to_replicas_as_claims() {
+fn group_reads_are_propagated_as_claims() {
     let mut node = node();
     node.run("XGROUP CREATE s g 0");
     let claim =
@@ -156,13 +156,13 @@ fn seen_and_active() {
 #[test]
 fn events() {
     let mut node = Node::new();
-    node.keyspace.changes.record(true);
+    node.keyspace.changes.set_recording(true);
     let mut seen = |line: &str| {
         node.run(line);
         let changes = node.keyspace.changes.take();
         let names = changes.iter().filter_map(|(change, _)| match change.what {
-            crate::keyspace::What::Event(_, name) => Some(name),
-            crate::keyspace::What::Modified => None,
+            crate::keyspace::ChangeKind::Event(_, name) => Some(name),
+            crate::keyspace::ChangeKind::Modified => None,
         });
         names.collect::<Vec<_>>().join(" ")
     };

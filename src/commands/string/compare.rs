@@ -71,7 +71,7 @@ pub fn delex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let holds = match args.len() {
         2 => true,
-        4 => match ctx.keys.string_to_change(key).map_err(|_| NO_STRING)? {
+        4 => match ctx.keys.string_for_write(key).map_err(|_| NO_STRING)? {
             None => false,
             value => Comparison::from_word(args.get(2)).ok_or(NO_CONDITION)?.holds(value, args.get(3))?,
         },
@@ -85,7 +85,7 @@ pub fn delex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// DELIFEQ key value
 pub fn delifeq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let deleted = Comparison::Equal.holds(ctx.keys.string_to_change(key)?, args.get(2))? && delete(ctx, key);
+    let deleted = Comparison::Equal.holds(ctx.keys.string_for_write(key)?, args.get(2))? && delete(ctx, key);
     ctx.out.int(deleted.into());
     Ok(())
 }

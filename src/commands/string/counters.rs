@@ -29,7 +29,7 @@ pub fn decrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64) -> Outcome {
-    let old = match ctx.keys.string_to_change(key)? {
+    let old = match ctx.keys.string_for_write(key)? {
         None => 0,
         Some(StrRef::Int(n)) => n,
         // A number that was written bytewise (APPEND, SETRANGE).
@@ -48,7 +48,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64) -> Outcome {
 pub fn incrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let parse = |bytes: &[u8]| LongDouble::parse(bytes).ok_or(Error::NotFloat);
-    let old = match ctx.keys.string_to_change(key)? {
+    let old = match ctx.keys.string_for_write(key)? {
         Some(value) => parse(bytes_of(value, &mut itoa::Buffer::new()))?,
         None => parse(b"0")?,
     };

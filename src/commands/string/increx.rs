@@ -36,31 +36,31 @@ impl<'a> Options<'a> {
             lower: None,
             upper: None,
             saturates: false,
-            lifetime: Lifetime::Unsaid,
+            lifetime: Lifetime::Unspecified,
             keeps_expiry: false,
         };
         let mut i = 2;
         while i < args.len() {
-            i += options.take(args, i)?;
+            i += options.parse_option(args, i)?;
         }
         Ok(options)
     }
 
     /// Parses the option at argument `i` and returns the number of arguments it consumes. Options may not be repeated.
-    fn take(&mut self, args: &Args<'a>, i: usize) -> Result<usize, Error> {
+    fn parse_option(&mut self, args: &Args<'a>, i: usize) -> Result<usize, Error> {
         if args.is(i, "saturate") && !self.saturates {
             self.saturates = true;
         } else if args.is(i, "enx") && !self.keeps_expiry && self.lifetime != Lifetime::Persist {
             self.keeps_expiry = true;
-        } else if args.is(i, "persist") && !self.keeps_expiry && self.lifetime == Lifetime::Unsaid {
+        } else if args.is(i, "persist") && !self.keeps_expiry && self.lifetime == Lifetime::Unspecified {
             self.lifetime = Lifetime::Persist;
         } else {
-            return self.take_with_value(args, i).map(|()| 2);
+            return self.parse_option_with_value(args, i).map(|()| 2);
         }
         Ok(1)
     }
 
-    fn take_with_value(&mut self, args: &Args<'a>, i: usize) -> Outcome {
+    fn parse_option_with_value(&mut self, args: &Args<'a>, i: usize) -> Outcome {
         let value = args.opt(i + 1).ok_or(Error::Syntax)?;
         if args.is(i, "byint") && self.increment.is_none() {
             self.increment = Some(Increment::Integer(integer(value, "Increment")?));
@@ -71,7 +71,7 @@ impl<'a> Options<'a> {
             self.lower = Some(value);
         } else if args.is(i, "ubound") && self.upper.is_none() {
             self.upper = Some(value);
-        } else if self.lifetime != Lifetime::Unsaid || !self.lifetime.take_time(args, i) {
+        } else if self.lifetime != Lifetime::Unspecified || !self.lifetime.take_time(args, i) {
             return Err(Error::Syntax);
         }
         Ok(())
@@ -80,8 +80,8 @@ impl<'a> Options<'a> {
     /// Returns the expiry to set if the increment is applied.
     fn expiry(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Expiry, Error> {
         match self.lifetime {
-            Lifetime::Unsaid if self.keeps_expiry => Err(Error::text("ERR ENX flag requires an expiration")),
-            Lifetime::Unsaid | Lifetime::Keep => Ok(Expiry::Keep),
+            Lifetime::Unspecified if self.keeps_expiry => Err(Error::text("ERR ENX flag requires an expiration")),
+            Lifetime::Unspecified | Lifetime::Keep => Ok(Expiry::Keep),
             Lifetime::Persist => Ok(if has_expiry(ctx, key) { Expiry::None } else { Expiry::Keep }),
             Lifetime::At(time) => {
                 let at_ms = time.at_ms(ctx.keys.now_ms(), "increx")?;
@@ -109,7 +109,7 @@ fn add_integer(ctx: &mut Ctx<'_>, key: &[u8], increment: i64, options: &Options<
     }
     let expiry = options.expiry(ctx, key)?;
     let mut digits = itoa::Buffer::new();
-    let old = ctx.keys.string_to_change(key)?.map_or(Ok(0), |value| int(bytes_of(value, &mut digits)))?;
+    let old = ctx.keys.string_for_write(key)?.map_or(Ok(0), |value| int(bytes_of(value, &mut digits)))?;
     let bounded = old.saturating_add(increment).clamp(lower, upper);
     let applies = options.saturates || old.checked_add(increment) == Some(bounded);
     let new = if applies { bounded } else { old };
@@ -130,7 +130,7 @@ fn add_float(ctx: &mut Ctx<'_>, key: &[u8], increment: LongDouble, options: &Opt
         return Err(CROSSED_BOUNDS);
     }
     let expiry = options.expiry(ctx, key)?;
-    let old = match ctx.keys.string_to_change(key)? {
+    let old = match ctx.keys.string_for_write(key)? {
         Some(value) => float(bytes_of(value, &mut itoa::Buffer::new()), "value")?,
         None => LongDouble::from(0),
     };

@@ -221,7 +221,7 @@ mod tests {
     }
 
     /// Computes the LCS length by trying all subsequences.
-    fn longest_by_force(a: &[u8], b: &[u8]) -> u32 {
+    fn brute_force_length(a: &[u8], b: &[u8]) -> u32 {
         (0u32..1 << a.len())
             .filter(|mask| {
                 let mut rest = b.iter();
@@ -236,7 +236,7 @@ mod tests {
         #[test]
         fn is_common_and_longest(a in proptest::collection::vec(0u8..3, 0..9), b in proptest::collection::vec(0u8..3, 0..9)) {
             let (runs, len) = runs(&a, &b);
-            prop_assert_eq!(len, longest_by_force(&a, &b));
+            prop_assert_eq!(len, brute_force_length(&a, &b));
             prop_assert_eq!(runs.iter().map(|run| run.len).sum::<usize>() as u32, len);
             for run in &runs {
                 prop_assert_eq!(&a[run.a..run.a + run.len], &b[run.b..run.b + run.len]);

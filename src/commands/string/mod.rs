@@ -148,13 +148,13 @@ pub fn getex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 ctx.propagate_as(&[b"PERSIST", key]);
             }
         }
-        Lifetime::Unsaid | Lifetime::Keep => write_string(&mut ctx.out, value),
+        Lifetime::Unspecified | Lifetime::Keep => write_string(&mut ctx.out, value),
     }
     Ok(())
 }
 
 fn getex_lifetime<'a>(args: &Args<'a>) -> Result<Lifetime<'a>, Error> {
-    let mut lifetime = Lifetime::Unsaid;
+    let mut lifetime = Lifetime::Unspecified;
     let mut i = 2;
     while i < args.len() {
         if lifetime.take_time(args, i) {

@@ -18,7 +18,7 @@ pub fn strlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// APPEND key value
 pub fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, tail) = (args.get(1), args.get(2));
-    let new_len = match ctx.keys.string_to_change(key)?.map(len_of) {
+    let new_len = match ctx.keys.string_for_write(key)?.map(len_of) {
         None => {
             ctx.keys.set_string(key, new_string(args, 2), Expiry::None);
             tail.len()
@@ -41,7 +41,7 @@ pub fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub fn setrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, part) = (args.get(1), args.get(3));
     let offset = u64::try_from(int(args.get(2))?).map_err(|_| Error::text("ERR offset is out of range"))?;
-    let old_len = ctx.keys.string_to_change(key)?.map_or(0, len_of);
+    let old_len = ctx.keys.string_for_write(key)?.map_or(0, len_of);
     if part.is_empty() {
         ctx.out.int(old_len as i64);
         return Ok(());

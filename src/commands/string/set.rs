@@ -96,17 +96,17 @@ impl<'a> Options<'a> {
     /// Parses the options, starting at argument `first`.
     fn parse(args: &Args<'a>, first: usize) -> Result<Options<'a>, Error> {
         let mut options =
-            Options { condition: Condition::Always, comparison: None, reply: Reply::Done, lifetime: Lifetime::Unsaid };
+            Options { condition: Condition::Always, comparison: None, reply: Reply::Done, lifetime: Lifetime::Unspecified };
         let mut i = first;
         while i < args.len() {
-            i += options.take(args, i).ok_or(Error::Syntax)?;
+            i += options.parse_option(args, i).ok_or(Error::Syntax)?;
         }
         Ok(options)
     }
 
     /// Parses the option at argument `i`. Returns the number of arguments it consumes, or `None` if it is unknown,
     /// incomplete or conflicts with an earlier one.
-    fn take(&mut self, args: &Args<'a>, i: usize) -> Option<usize> {
+    fn parse_option(&mut self, args: &Args<'a>, i: usize) -> Option<usize> {
         if self.lifetime.take_time(args, i) {
             Some(2)
         } else if args.is(i, "nx") {
@@ -151,7 +151,7 @@ fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let sets = options.condition.holds(ctx, key)
         && options
             .comparison
-            .map_or(Ok(true), |(comparison, operand)| comparison.holds(ctx.keys.string_to_change(key)?, operand))?;
+            .map_or(Ok(true), |(comparison, operand)| comparison.holds(ctx.keys.string_for_write(key)?, operand))?;
     if options.reply == Reply::OldValue {
         reply_with_string(ctx, key)?;
     }

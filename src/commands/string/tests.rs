@@ -176,7 +176,7 @@ fn a_small_part_does_not_hold_on_to_the_whole() {
 }
 
 #[test]
-fn a_change_does_not_reach_replies_on_their_way() {
+fn a_change_does_not_affect_replies_in_flight() {
     let mut node = Node::new();
     node.run_args(&with_separate(&["set", "k"], &Bytes::from(vec![b'x'; ATTACH_MIN_BYTES])));
     let reply = node.run_attached(&["get", "k"].iter().collect());

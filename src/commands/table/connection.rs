@@ -11,7 +11,7 @@ const fn client(name: &'static str, arity: i16) -> Command {
 }
 
 /// The flags of the commands that a client may send before it has authenticated.
-const OPENING: Flags = UNSCRIPTED.or(Flags::FAST).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY).or(Flags::BARRIER);
+const PRE_AUTH: Flags = UNSCRIPTED.or(Flags::FAST).or(Flags::NO_AUTH).or(Flags::ALLOW_BUSY).or(Flags::BARRIER);
 
 const BY_CLIENTS: &str = "O(N) where N is the number of connections.";
 
@@ -19,7 +19,7 @@ pub const COMMANDS: &[Command] = &[
     command("auth", -2, Server::Auth)
         .about("1.0.0", "O(N) where N is the number of passwords of the user.", "Authenticates the connection.")
         .syntax("[username] password")
-        .flags(OPENING),
+        .flags(PRE_AUTH),
     Command::new("client", -2, Group::Connection, Handler::Container)
         .about("2.4.0", BY_SUBCOMMAND, "Commands about client connections.")
         .subcommands(CLIENT),
@@ -30,7 +30,7 @@ pub const COMMANDS: &[Command] = &[
     command("hello", -1, Server::Hello)
         .about("6.0.0", CONSTANT, "Chooses the protocol version, optionally authenticates, and describes the server.")
         .syntax("[protover [AUTH username password] [SETNAME clientname]]")
-        .flags(OPENING),
+        .flags(PRE_AUTH),
     command("ping", -1, Server::Ping)
         .about("1.0.0", CONSTANT, "Answers PONG, or its argument.")
         .syntax("[message]")
@@ -38,11 +38,11 @@ pub const COMMANDS: &[Command] = &[
         .tips(&[ALL_SHARDS, ALL_SUCCEEDED]),
     command("quit", -1, Server::Quit)
         .about("1.0.0", CONSTANT, "Closes the connection.")
-        .flags(OPENING)
+        .flags(PRE_AUTH)
         .deprecated("7.2.0", "just closing the connection"),
     command("reset", 1, Server::Reset)
         .about("6.2.0", CONSTANT, "Resets the connection to its initial state.")
-        .flags(OPENING),
+        .flags(PRE_AUTH),
     command("select", 2, Server::Select)
         .about("1.0.0", CONSTANT, "Changes the database of the connection.")
         .syntax("index")

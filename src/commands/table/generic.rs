@@ -26,7 +26,7 @@ const SORTABLE: Acl = Acl::LIST.or(Acl::SET).or(Acl::SORTED_SET).or(Acl::DANGERO
 const BY_PATTERN: KeySpec = KeySpec::new(BeginSearch::Unknown, FindKeys::Unknown, RO_ACCESS)
     .notes("The keys of `BY` and `GET` depend on the elements that are sorted.");
 const STORED: KeySpec = KeySpec::new(BeginSearch::Unknown, FindKeys::Unknown, OW_UPDATE)
-    .found_by(sort::stored)
+    .found_by(sort::store_key)
     .notes("The key after `STORE`, which may appear anywhere.");
 
 const MIGRATED: &[KeySpec] = &[

@@ -9,13 +9,13 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
 }
 
 /// Returns the specification of the destination key that follows a STORE keyword.
-const fn behind(word: &'static str, from: i8, parser: KeyParser) -> KeySpec {
+const fn key_after(word: &'static str, from: i8, parser: KeyParser) -> KeySpec {
     let one = FindKeys::Range { last: 0, step: 1, limit: 0 };
     KeySpec::new(BeginSearch::Keyword(word, from), one, OW_UPDATE).found_by(parser)
 }
 
 /// STORE and STOREDIST name the same destination and only one applies, so the first specification finds it.
-const NOTHING_ELSE: KeyParser = |_| None;
+const NO_KEYS: KeyParser = |_| None;
 
 const BY_MEMBER: &str = "O(N) where N is the number of members asked for.";
 const SEARCH: &str = "O(N+log(M)) with N locations in the cells that cover the area, of M in total.";
@@ -51,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         )
         .flags(WRITE_OOM.or(Flags::MOVABLEKEYS))
-        .keys(&[first(RO_ACCESS), behind("STORE", 6, geo::stored_by_radius), behind("STOREDIST", 6, NOTHING_ELSE)])
+        .keys(&[first(RO_ACCESS), key_after("STORE", 6, geo::georadius_store_key), key_after("STOREDIST", 6, NO_KEYS)])
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument"),
     command("georadius_ro", -6, geo::georadius_ro)
         .about("3.2.10", SEARCH, "Returns the locations around a point.")
@@ -67,7 +67,7 @@ pub const COMMANDS: &[Command] = &[
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         )
         .flags(WRITE_OOM.or(Flags::MOVABLEKEYS))
-        .keys(&[first(RO_ACCESS), behind("STORE", 5, geo::stored_by_member), behind("STOREDIST", 5, NOTHING_ELSE)])
+        .keys(&[first(RO_ACCESS), key_after("STORE", 5, geo::georadiusbymember_store_key), key_after("STOREDIST", 5, NO_KEYS)])
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     command("georadiusbymember_ro", -5, geo::georadiusbymember_ro)
         .about("3.2.10", SEARCH, "Returns the locations around a member.")

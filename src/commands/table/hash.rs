@@ -8,12 +8,12 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
     Command::new(name, arity, Group::Hash, Handler::Data(run))
 }
 
-const OF_SIZE: &str = "O(N) where N is the size of the hash.";
-const OF_FIELDS: &str = "O(N) where N is the number of fields named.";
+const BY_SIZE: &str = "O(N) where N is the size of the hash.";
+const BY_FIELDS: &str = "O(N) where N is the number of fields named.";
 
 pub const COMMANDS: &[Command] = &[
     command("hdel", -3, hash::hdel)
-        .about("2.0.0", OF_FIELDS, "Removes fields from a hash, and the key when none is left.")
+        .about("2.0.0", BY_FIELDS, "Removes fields from a hash, and the key when none is left.")
         .syntax("key field [field ...]")
         .flags(WRITE_FAST)
         .keys(&[first(KeyAccess::RW.or(KeyAccess::DELETE))]),
@@ -23,17 +23,17 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("hexpire", -6, hash::hexpire)
-        .about("7.4.0", OF_FIELDS, "Sets the time to live of fields in seconds.")
+        .about("7.4.0", BY_FIELDS, "Sets the time to live of fields in seconds.")
         .syntax("key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hexpireat", -6, hash::hexpireat)
-        .about("7.4.0", OF_FIELDS, "Sets the expiry of fields to a Unix time in seconds.")
+        .about("7.4.0", BY_FIELDS, "Sets the expiry of fields to a Unix time in seconds.")
         .syntax("key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hexpiretime", -5, hash::hexpiretime)
-        .about("7.4.0", OF_FIELDS, "Returns when fields expire, as Unix times in seconds.")
+        .about("7.4.0", BY_FIELDS, "Returns when fields expire, as Unix times in seconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
@@ -43,18 +43,18 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("hgetall", 2, hash::hgetall)
-        .about("2.0.0", OF_SIZE, "Returns all fields of a hash with their values.")
+        .about("2.0.0", BY_SIZE, "Returns all fields of a hash with their values.")
         .syntax("key")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM_ORDER]),
     command("hgetdel", -5, hash::hgetdel)
-        .about("8.0.0", OF_FIELDS, "Returns the values of fields and removes these fields.")
+        .about("8.0.0", BY_FIELDS, "Returns the values of fields and removes these fields.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_DELETE)]),
     command("hgetex", -5, hash::hgetex)
-        .about("8.0.0", OF_FIELDS, "Returns the values of fields and sets or clears their expiry.")
+        .about("8.0.0", BY_FIELDS, "Returns the values of fields and sets or clears their expiry.")
         .syntax(
             "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]",
         )
@@ -71,7 +71,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_ACCESS_UPDATE)]),
     command("hkeys", 2, hash::hkeys)
-        .about("2.0.0", OF_SIZE, "Returns the names of all fields of a hash.")
+        .about("2.0.0", BY_SIZE, "Returns the names of all fields of a hash.")
         .syntax("key")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])
@@ -82,38 +82,38 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("hmget", -3, hash::hmget)
-        .about("2.0.0", OF_FIELDS, "Returns the values of several fields.")
+        .about("2.0.0", BY_FIELDS, "Returns the values of several fields.")
         .syntax("key field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("hmset", -4, hash::hmset)
-        .about("2.0.0", OF_FIELDS, "Sets several fields of a hash.")
+        .about("2.0.0", BY_FIELDS, "Sets several fields of a hash.")
         .syntax("key field value [field value ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)])
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs"),
     command("hpersist", -5, hash::hpersist)
-        .about("7.4.0", OF_FIELDS, "Removes the expiry of fields.")
+        .about("7.4.0", BY_FIELDS, "Removes the expiry of fields.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(WRITE_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hpexpire", -6, hash::hpexpire)
-        .about("7.4.0", OF_FIELDS, "Sets the time to live of fields in milliseconds.")
+        .about("7.4.0", BY_FIELDS, "Sets the time to live of fields in milliseconds.")
         .syntax("key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hpexpireat", -6, hash::hpexpireat)
-        .about("7.4.0", OF_FIELDS, "Sets the expiry of fields to a Unix time in milliseconds.")
+        .about("7.4.0", BY_FIELDS, "Sets the expiry of fields to a Unix time in milliseconds.")
         .syntax("key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hpexpiretime", -5, hash::hpexpiretime)
-        .about("7.4.0", OF_FIELDS, "Returns when fields expire, as Unix times in milliseconds.")
+        .about("7.4.0", BY_FIELDS, "Returns when fields expire, as Unix times in milliseconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("hpttl", -5, hash::hpttl)
-        .about("7.4.0", OF_FIELDS, "Returns the time to live of fields in milliseconds.")
+        .about("7.4.0", BY_FIELDS, "Returns the time to live of fields in milliseconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)])
@@ -131,12 +131,12 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM]),
     command("hset", -4, hash::hset)
-        .about("2.0.0", OF_FIELDS, "Sets fields of a hash, creating the key if it is missing.")
+        .about("2.0.0", BY_FIELDS, "Sets fields of a hash, creating the key if it is missing.")
         .syntax("key field value [field value ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),
     command("hsetex", -6, hash::hsetex)
-        .about("8.0.0", OF_FIELDS, "Sets fields of a hash and their expiry.")
+        .about("8.0.0", BY_FIELDS, "Sets fields of a hash and their expiry.")
         .syntax(
             "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
         )
@@ -153,13 +153,13 @@ pub const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("httl", -5, hash::httl)
-        .about("7.4.0", OF_FIELDS, "Returns the time to live of fields in seconds.")
+        .about("7.4.0", BY_FIELDS, "Returns the time to live of fields in seconds.")
         .syntax("key FIELDS numfields field [field ...]")
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)])
         .tips(&[RANDOM]),
     command("hvals", 2, hash::hvals)
-        .about("2.0.0", OF_SIZE, "Returns the values of all fields of a hash.")
+        .about("2.0.0", BY_SIZE, "Returns the values of all fields of a hash.")
         .syntax("key")
         .flags(READ)
         .keys(&[first(RO_ACCESS)])

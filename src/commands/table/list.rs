@@ -15,7 +15,7 @@ const BY_LENGTH: &str = "O(N) where N is the length of the list.";
 const BY_COUNT: &str = "O(N) where N is the number of elements.";
 const BY_KEYS_AND_COUNT: &str = "O(N+M) where N is the number of keys and M the number of elements returned.";
 /// The cost of reaching an element in a tree of nodes.
-const BY_PLACE: &str = "O(log(N)) where N is the length of the list.";
+const BY_INDEX: &str = "O(log(N)) where N is the length of the list.";
 
 const MOVES: &[KeySpec] = &[first(RW_ACCESS_DELETE), KeySpec::one(2, RW_INSERT)];
 
@@ -55,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(MOVES)
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments"),
     command("lindex", 3, list::lindex)
-        .about("1.0.0", BY_PLACE, "Returns the element at an index.")
+        .about("1.0.0", BY_INDEX, "Returns the element at an index.")
         .syntax("key index")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
@@ -118,12 +118,12 @@ pub const COMMANDS: &[Command] = &[
         .flags(WRITE)
         .keys(&[first(RW_DELETE)]),
     command("lset", 4, list::lset)
-        .about("1.0.0", BY_PLACE, "Replaces the element at an index.")
+        .about("1.0.0", BY_INDEX, "Replaces the element at an index.")
         .syntax("key index element")
         .flags(WRITE_OOM)
         .keys(&[first(RW_UPDATE)]),
     command("ltrim", 4, list::ltrim)
-        .about("1.0.0", BY_PLACE, "Removes all elements but those between two indexes.")
+        .about("1.0.0", BY_INDEX, "Removes all elements but those between two indexes.")
         .syntax("key start stop")
         .flags(WRITE)
         .keys(&[first(RW_DELETE)]),

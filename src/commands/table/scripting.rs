@@ -6,16 +6,16 @@ const fn command(name: &'static str, arity: i16, server: Server) -> Command {
     Command::new(name, arity, Group::Scripting, Handler::Server(server)).flags(Flags::NOSCRIPT.or(Flags::BARRIER))
 }
 
-const RUNS: Flags = Flags::STALE.or(Flags::SKIP_MONITOR).or(Flags::NO_MANDATORY_KEYS).or(Flags::MOVABLEKEYS);
+const RUN_FLAGS: Flags = Flags::STALE.or(Flags::SKIP_MONITOR).or(Flags::NO_MANDATORY_KEYS).or(Flags::MOVABLEKEYS);
 const WRITTEN_KEYS: &[KeySpec] = &[KeySpec::counted(2, RW_ACCESS_UPDATE)];
 const READ_KEYS: &[KeySpec] = &[KeySpec::counted(2, RO_ACCESS)];
 
 const fn runs(name: &'static str, server: Server) -> Command {
-    command(name, -3, server).flags(RUNS.or(Flags::MAY_REPLICATE)).keys(WRITTEN_KEYS)
+    command(name, -3, server).flags(RUN_FLAGS.or(Flags::MAY_REPLICATE)).keys(WRITTEN_KEYS)
 }
 
 const fn runs_read_only(name: &'static str, server: Server) -> Command {
-    command(name, -3, server).flags(RUNS.or(READ)).keys(READ_KEYS)
+    command(name, -3, server).flags(RUN_FLAGS.or(READ)).keys(READ_KEYS)
 }
 
 const fn script(name: &'static str, arity: i16) -> Command {

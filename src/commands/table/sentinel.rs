@@ -6,13 +6,13 @@ const fn command(name: &'static str, arity: i16) -> Command {
     Command::new(name, arity, Group::Sentinel, Handler::Server(Server::Sentinel)).flags(ADMIN.or(Flags::BARRIER))
 }
 
-const fn of_group(name: &'static str) -> Command {
+const fn primary_subcommand(name: &'static str) -> Command {
     command(name, 3).syntax("primary-name")
 }
 
 const BY_PRIMARIES: &str = "O(N) where N is the number of primaries.";
 const BY_REPLICAS: &str = "O(N) where N is the number of replicas.";
-const OLD_WORD: &str = "8.0.0";
+const MASTER_DEPRECATED_SINCE: &str = "8.0.0";
 
 /// Available only in Sentinel mode.
 pub const COMMANDS: &[Command] = &[Command::new("sentinel", -2, Group::Sentinel, Handler::Container)
@@ -20,7 +20,7 @@ pub const COMMANDS: &[Command] = &[Command::new("sentinel", -2, Group::Sentinel,
     .subcommands(SENTINEL)];
 
 const SENTINEL: &[Command] = &[
-    of_group("ckquorum").about("2.8.4", CONSTANT, "Checks whether enough Sentinels are reachable for a failover."),
+    primary_subcommand("ckquorum").about("2.8.4", CONSTANT, "Checks whether enough Sentinels are reachable for a failover."),
     command("config", -4)
         .about("6.2.0", "O(N) where N is the number of parameters.", "Shows or changes the global Sentinel settings.")
         .syntax("<GET parameter [parameter ...] | SET parameter value [parameter value ...]>"),
@@ -31,32 +31,32 @@ const SENTINEL: &[Command] = &[
         .about("2.8.4", CONSTANT, "Starts a failover without the agreement of other Sentinels.")
         .syntax("primary-name [COORDINATED | FORCE]"),
     command("flushconfig", 2).about("2.8.4", CONSTANT, "Rewrites the configuration file."),
-    of_group("get-master-addr-by-name")
+    primary_subcommand("get-master-addr-by-name")
         .about("2.8.4", CONSTANT, "Returns the address of the named primary.")
-        .deprecated(OLD_WORD, "`SENTINEL GET-PRIMARY-ADDR-BY-NAME`"),
-    of_group("get-primary-addr-by-name").about("8.0.0", CONSTANT, "Returns the address of the named primary."),
+        .deprecated(MASTER_DEPRECATED_SINCE, "`SENTINEL GET-PRIMARY-ADDR-BY-NAME`"),
+    primary_subcommand("get-primary-addr-by-name").about("8.0.0", CONSTANT, "Returns the address of the named primary."),
     command("info-cache", -3)
         .about("3.2.0", "O(N) where N is the number of instances.", "Returns the cached INFO replies of nodes.")
         .syntax("primary-name [primary-name ...]"),
-    is_down("is-master-down-by-addr", "2.8.4").deprecated(OLD_WORD, "`SENTINEL IS-PRIMARY-DOWN-BY-ADDR`"),
+    is_down("is-master-down-by-addr", "2.8.4").deprecated(MASTER_DEPRECATED_SINCE, "`SENTINEL IS-PRIMARY-DOWN-BY-ADDR`"),
     is_down("is-primary-down-by-addr", "8.0.0"),
-    of_group("master")
+    primary_subcommand("master")
         .about("2.8.4", CONSTANT, "Returns the state of a primary.")
-        .deprecated(OLD_WORD, "`SENTINEL PRIMARY`"),
+        .deprecated(MASTER_DEPRECATED_SINCE, "`SENTINEL PRIMARY`"),
     command("masters", 2)
         .about("2.8.4", BY_PRIMARIES, "Returns the state of all primaries.")
-        .deprecated(OLD_WORD, "`SENTINEL PRIMARIES`"),
+        .deprecated(MASTER_DEPRECATED_SINCE, "`SENTINEL PRIMARIES`"),
     command("monitor", 6).about("2.8.4", CONSTANT, "Watches another primary.").syntax("name ip port quorum"),
     command("myid", 2).about("6.2.0", CONSTANT, "Returns the ID of this Sentinel."),
     command("pending-scripts", 2).about("2.8.4", CONSTANT, "Returns the scripts that run or wait."),
     command("primaries", 2).about("8.0.0", BY_PRIMARIES, "Returns the state of all primaries."),
-    of_group("primary").about("8.0.0", CONSTANT, "Returns the state of a primary."),
-    of_group("remove").about("2.8.4", CONSTANT, "Stops monitoring a primary."),
-    of_group("replicas").about("5.0.0", BY_REPLICAS, "Returns the state of a primary's replicas."),
+    primary_subcommand("primary").about("8.0.0", CONSTANT, "Returns the state of a primary."),
+    primary_subcommand("remove").about("2.8.4", CONSTANT, "Stops monitoring a primary."),
+    primary_subcommand("replicas").about("5.0.0", BY_REPLICAS, "Returns the state of a primary's replicas."),
     command("reset", 3)
         .about("2.8.4", BY_PRIMARIES, "Forgets replicas and Sentinels of primaries, and rediscovers them.")
         .syntax("pattern"),
-    of_group("sentinels").about(
+    primary_subcommand("sentinels").about(
         "2.8.4",
         "O(N) where N is the number of Sentinels.",
         "Returns the state of the other Sentinels of a primary.",
@@ -67,7 +67,7 @@ const SENTINEL: &[Command] = &[
     command("simulate-failure", -3)
         .about("3.2.0", CONSTANT, "Makes this Sentinel crash in its next failover.")
         .syntax("[CRASH-AFTER-ELECTION] [CRASH-AFTER-PROMOTION] [HELP]"),
-    of_group("slaves")
+    primary_subcommand("slaves")
         .about("2.8.0", BY_REPLICAS, "Returns the state of a primary's replicas.")
         .deprecated("5.0.0", "`SENTINEL REPLICAS`"),
     help(Group::Sentinel, Handler::Server(Server::Sentinel), "6.2.0"),

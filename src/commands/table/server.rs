@@ -58,16 +58,16 @@ const fn flush(name: &'static str, server: Server) -> Command {
 }
 
 const fn replicaof(name: &'static str) -> Command {
-    command(name, 3, Server::ReplicaOf).syntax("<host port | NO ONE>").flags(ROLES.or(Flags::NO_ASYNC_LOADING))
+    command(name, 3, Server::ReplicaOf).syntax("<host port | NO ONE>").flags(ROLE_CHANGE_FLAGS.or(Flags::NO_ASYNC_LOADING))
 }
 
 /// The flags of commands that change the node's role. `SYNC_FLAGS` is for those that turn a connection into a replica
 /// link.
-const ROLES: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::BARRIER);
-const SYNCS: Flags = SAVES.or(Flags::NO_MULTI);
+const ROLE_CHANGE_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::BARRIER);
+const SYNC_FLAGS: Flags = SAVE_FLAGS.or(Flags::NO_MULTI);
 
 /// The flags of commands that start writing files.
-const SAVES: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER);
+const SAVE_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER);
 
 const BY_USERS: &str = "O(N) where N is the number of users.";
 const BY_RULES: &str = "O(N) where N is the number of rules.";
@@ -88,11 +88,11 @@ pub const COMMANDS: &[Command] = &[
     container("config").about("2.0.0", BY_SUBCOMMAND, "Commands about configuration parameters.").subcommands(CONFIG),
     command("bgrewriteaof", 1, Server::BgRewriteAof)
         .about("1.0.0", CONSTANT, "Rewrites the append-only file in the background.")
-        .flags(SAVES),
+        .flags(SAVE_FLAGS),
     command("bgsave", -1, Server::BgSave)
         .about("1.0.0", CONSTANT, "Saves a snapshot in the background.")
         .syntax("[SCHEDULE]")
-        .flags(SAVES),
+        .flags(SAVE_FLAGS),
     command("dbsize", 1, Server::DbSize)
         .about("1.0.0", CONSTANT, "Counts the keys of the database.")
         .flags(READ_FAST.or(Flags::BARRIER))
@@ -104,7 +104,7 @@ pub const COMMANDS: &[Command] = &[
     command("failover", -1, Server::Failover)
         .about("6.2.0", CONSTANT, "Hands the primary role over to a replica.")
         .syntax("[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]")
-        .flags(ROLES),
+        .flags(ROLE_CHANGE_FLAGS),
     flush("flushall", Server::FlushAll).about(
         "1.0.0",
         "O(N) where N is the number of keys in all databases.",
@@ -142,7 +142,7 @@ pub const COMMANDS: &[Command] = &[
     command("psync", -3, Server::Psync)
         .about("2.8.0", "", "Starts replication on this connection, resuming from an offset.")
         .syntax("replicationid offset")
-        .flags(SYNCS),
+        .flags(SYNC_FLAGS),
     command("replconf", -1, Server::ReplConf)
         .about("3.0.0", CONSTANT, "An internal command with which a replica configures its link.")
         .flags(ADMIN.or(Flags::ALLOW_BUSY).or(Flags::BARRIER)),
@@ -153,7 +153,7 @@ pub const COMMANDS: &[Command] = &[
         .acl(Acl::ADMIN.or(Acl::DANGEROUS)),
     command("save", 1, Server::Save)
         .about("1.0.0", "O(N) where N is the number of keys.", "Saves a snapshot and replies when it is complete.")
-        .flags(SYNCS),
+        .flags(SYNC_FLAGS),
     command("shutdown", -1, Server::Shutdown)
         .about("1.0.0", "O(N) when saving, where N is the number of keys; otherwise O(1).", "Shuts down the server.")
         .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT] [FAILOVER]")
@@ -175,7 +175,7 @@ pub const COMMANDS: &[Command] = &[
         .acl(Acl::KEYSPACE.or(Acl::DANGEROUS)),
     command("sync", 1, Server::Psync)
         .about("1.0.0", "", "Starts replication on this connection with a full sync.")
-        .flags(SYNCS),
+        .flags(SYNC_FLAGS),
     command("time", 1, Server::Time)
         .about("2.6.0", CONSTANT, "Returns the time of the server.")
         .flags(LOADING_STALE.or(Flags::FAST))

@@ -160,7 +160,7 @@ fn has_no_keys(command: &Command) -> bool {
 }
 
 #[test]
-fn what_redis_says_of_the_same_commands() {
+fn the_table_matches_redis() {
     // The recording comes from a data node, not a Sentinel.
     let of_nodes = every().filter(|(_, command)| command.group != Group::Sentinel);
     let mut missing: Vec<String> = of_nodes.map(|(name, _)| name).collect();

@@ -3,7 +3,7 @@
 use super::event;
 use crate::commands::scratch::with_scratch;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::HeldMut;
+use crate::keyspace::CollectionMut;
 use crate::resp::Args;
 use crate::types::numbers::{parse_f64, parse_i64};
 use crate::types::zset::compact::{self, Limits, Update};
@@ -32,7 +32,7 @@ pub struct Conditions {
 
 impl Conditions {
     /// Accepts `word` if it is one of the options.
-    fn take(&mut self, word: &[u8]) -> bool {
+    fn parse_option(&mut self, word: &[u8]) -> bool {
         let words: [(&[u8], &mut bool); 6] = [
             (b"nx", &mut self.if_absent),
             (b"xx", &mut self.if_present),
@@ -131,7 +131,7 @@ pub fn zincrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 fn zadd_with(ctx: &mut Ctx<'_>, args: &Args<'_>, mut conditions: Conditions) -> Outcome {
     let mut at = 2;
-    while at < args.len() && conditions.take(args.get(at)) {
+    while at < args.len() && conditions.parse_option(args.get(at)) {
         at += 1;
     }
     let rest = args.len() - at;
@@ -172,9 +172,9 @@ fn finish(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Outco
 pub fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Result<Tally, Error> {
     let key = pairs.args.get(1);
     let tally = with_scratch(|new| {
-        let held = ctx.keys.collection_to_change::<Zset>(key)?;
+        let held = ctx.keys.collection_for_write::<Zset>(key)?;
         let run = match held {
-            Some(HeldMut::Full(set)) => {
+            Some(CollectionMut::Full(set)) => {
                 let mut tally = Tally::default();
                 add_to_full(set, conditions, pairs.iter(), &mut tally)?;
                 if tally.changes() > 0 {
@@ -182,7 +182,7 @@ pub fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Resu
                 }
                 return Ok(tally);
             }
-            Some(HeldMut::Packed(run)) => run,
+            Some(CollectionMut::Packed(run)) => run,
             None if conditions.if_present => return Ok(Tally::default()),
             None => &[],
         };
@@ -255,7 +255,7 @@ fn add_to_compact(
                 }
                 tally.count(change, decided);
             }
-            Update::TooMuch => {
+            Update::NeedsFull => {
                 let mut set = Zset::from_compact(if unchanged { run } else { new });
                 tally.count(set.insert(score, member), decided);
                 full = Some(set);

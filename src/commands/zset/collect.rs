@@ -18,13 +18,13 @@ struct Entry {
 
 /// A list of distinct members and their scores, in the order chosen by the caller.
 #[derive(Debug, Default)]
-pub struct Collected {
+pub struct MemberList {
     /// The concatenated bytes of all members, including dropped ones.
     names: Vec<u8>,
     entries: Vec<Entry>,
 }
 
-impl Collected {
+impl MemberList {
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -72,10 +72,10 @@ pub struct Index {
 
 impl Index {
     /// Adds a member or, if it exists, combines the two scores with `aggregate`.
-    pub fn merge(&mut self, all: &mut Collected, name: Item<'_>, score: f64, aggregate: impl FnOnce(f64, f64) -> f64) {
+    pub fn merge(&mut self, all: &mut MemberList, name: Item<'_>, score: f64, aggregate: impl FnOnce(f64, f64) -> f64) {
         let mut room = [0; MAX_INTEGER_TEXT];
         let text = name.text(&mut room);
-        let hash_of = |all: &Collected, place: u32| hash(all.name(&all.entries[place as usize]));
+        let hash_of = |all: &MemberList, place: u32| hash(all.name(&all.entries[place as usize]));
         let found = self.places.find(hash(text), |place| all.name(&all.entries[*place as usize]) == text).copied();
         if let Some(place) = found {
             let entry = &mut all.entries[place as usize];
@@ -90,12 +90,12 @@ impl Index {
 
 /// Stores the sorted `result` as a sorted set and replies with its size. Replaces any existing value and its expiry.
 /// `changes` is the change count for a non-empty result.
-pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &Collected, name: &'static str, changes: u64) {
+pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, changes: u64) {
     put(ctx, key, result, name, changes);
     ctx.out.int(result.len() as i64);
 }
 
-fn put(ctx: &mut Ctx<'_>, key: &[u8], result: &Collected, name: &'static str, changes: u64) {
+fn put(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, changes: u64) {
     if result.len() == 0 {
         if ctx.keys.discard(key) {
             ctx.event(key, "del");

@@ -5,11 +5,11 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::collect::{Collected, Index, store};
-use super::{Shape, write_name};
+use super::collect::{MemberList, Index, store};
+use super::{ReplyShape, write_name};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{Held, KeyView, Kind, ValueRef};
+use crate::keyspace::{CollectionRef, KeyView, Kind, ValueRef};
 use crate::resp::{Args, DoubleText};
 use crate::types::Object;
 use crate::types::numbers::parse_f64;
@@ -90,14 +90,14 @@ impl<'a> Members<'a> {
 
     /// Returns the members at a key that was already looked up, so that a command can borrow several keys at once.
     fn found(keys: &'a KeyView<'_>, key: &[u8]) -> Option<Members<'a>> {
-        let sorted = keys.found::<Zset>(key).map(|held| match held {
-            Held::Packed(run) => Members::Sorted(ZsetRef::Compact(run)),
-            Held::Full(set) => Members::Sorted(ZsetRef::Full(set)),
+        let sorted = keys.peek_collection::<Zset>(key).map(|held| match held {
+            CollectionRef::Packed(run) => Members::Sorted(ZsetRef::Compact(run)),
+            CollectionRef::Full(set) => Members::Sorted(ZsetRef::Full(set)),
         });
         sorted.or_else(|| {
-            keys.found::<Set>(key).map(|held| match held {
-                Held::Packed(set) => Members::Plain(SetRef::Compact(set)),
-                Held::Full(set) => Members::Plain(SetRef::at(set, keys.fields_now_ms())),
+            keys.peek_collection::<Set>(key).map(|held| match held {
+                CollectionRef::Packed(set) => Members::Plain(SetRef::Compact(set)),
+                CollectionRef::Full(set) => Members::Plain(SetRef::at(set, keys.fields_now_ms())),
             })
         })
     }
@@ -169,13 +169,13 @@ impl<'a> Request<'a> {
         let mut request = Request { sources, aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
         let mut at = keys + count;
         while at < args.len() {
-            at += request.take_option(args, at, form)?;
+            at += request.parse_option(args, at, form)?;
         }
         Ok(request)
     }
 
     /// Parses the option at `at`. Returns the number of arguments it consumes.
-    fn take_option(&mut self, args: &Args<'a>, at: usize, form: &CombineCommand) -> Result<usize, Error> {
+    fn parse_option(&mut self, args: &Args<'a>, at: usize, form: &CombineCommand) -> Result<usize, Error> {
         const NOT_A_WEIGHT: Error = Error::text("ERR weight value is not a float");
         const NEGATIVE: Error = Error::text("ERR LIMIT can't be negative");
         let aggregates = form.operation != Operation::Diff && form.purpose != Purpose::Count;
@@ -219,7 +219,7 @@ fn members<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<Option<Members<'k>>, 
 }
 
 /// Computes the result, in sorted set order.
-fn combine(ctx: &mut Ctx<'_>, mut request: Request<'_>, operation: Operation) -> Result<Collected, Error> {
+fn combine(ctx: &mut Ctx<'_>, mut request: Request<'_>, operation: Operation) -> Result<MemberList, Error> {
     if operation != Operation::Diff {
         request.sources.sort_by_key(|source| source.len);
     }
@@ -237,15 +237,15 @@ fn weighted(source: &Source<'_>, score: f64) -> f64 {
 }
 
 /// Returns the elements of one source, with its weight applied.
-fn collect(ctx: &mut Ctx<'_>, source: &Source<'_>) -> Result<Collected, Error> {
-    let mut all = Collected::default();
+fn collect(ctx: &mut Ctx<'_>, source: &Source<'_>) -> Result<MemberList, Error> {
+    let mut all = MemberList::default();
     if let Some(members) = members(ctx, source.key)? {
         members.for_each(|name, score| all.push(name, weighted(source, score)));
     }
     Ok(all)
 }
 
-fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<Collected, Error> {
+fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
     let mut sources = request.sources.iter().filter(|source| source.len > 0);
     let aggregate = request.aggregate;
     if let Some(last) = request.sources.last()
@@ -253,7 +253,7 @@ fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<Collected, Error> {
     {
         return collect(ctx, last);
     }
-    let (mut all, mut index) = (Collected::default(), Index::default());
+    let (mut all, mut index) = (MemberList::default(), Index::default());
     sources.try_for_each(|source| {
         if let Some(members) = members(ctx, source.key)? {
             members.for_each(|name, score| {
@@ -265,14 +265,14 @@ fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<Collected, Error> {
     Ok(all)
 }
 
-fn inter(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<Collected, Error> {
-    let Some((first, others)) = request.sources.split_first() else { return Ok(Collected::default()) };
+fn inter(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
+    let Some((first, others)) = request.sources.split_first() else { return Ok(MemberList::default()) };
     if first.len == 0 {
-        return Ok(Collected::default());
+        return Ok(MemberList::default());
     }
     let mut all = collect(ctx, first)?;
     for source in others {
-        let Some(members) = members(ctx, source.key)? else { return Ok(Collected::default()) };
+        let Some(members) = members(ctx, source.key)? else { return Ok(MemberList::default()) };
         all.retain(|name, score| members.score(name).map(|found| request.aggregate.of(score, found * source.weight)));
     }
     Ok(all)
@@ -297,8 +297,8 @@ fn count_common(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
     count
 }
 
-fn diff(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<Collected, Error> {
-    let Some((first, others)) = request.sources.split_first() else { return Ok(Collected::default()) };
+fn diff(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
+    let Some((first, others)) = request.sources.split_first() else { return Ok(MemberList::default()) };
     let mut all = collect(ctx, first)?;
     for source in others {
         if all.len() == 0 {
@@ -335,18 +335,18 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
 
 /// Propagates the result instead of the command. On a replica, the command would see expired members that are not yet
 /// removed.
-fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &Collected) {
+fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList) {
     let words = result.iter().flat_map(|(name, score)| [DoubleText::of(score).as_bytes().to_vec(), name.to_vec()]);
     ctx.propagate_as(&[b"DEL", key]);
     ctx.propagate_in_chunks(&[b"ZADD", key], words);
 }
 
-fn reply(ctx: &mut Ctx<'_>, result: &Collected, with_scores: bool) {
-    let shape = Shape::with_scores(with_scores, ctx.out.proto());
+fn reply(ctx: &mut Ctx<'_>, result: &MemberList, with_scores: bool) {
+    let shape = ReplyShape::with_scores(with_scores, ctx.out.proto());
     shape.begin(&mut ctx.out, result.len());
     result.iter().for_each(|(name, score)| match shape {
-        Shape::Names => write_name(&mut ctx.out, Item::Str(name)),
-        Shape::Flat | Shape::Nested => shape.write(&mut ctx.out, Item::Str(name), score),
+        ReplyShape::Names => write_name(&mut ctx.out, Item::Str(name)),
+        ReplyShape::Flat | ReplyShape::Nested => shape.write(&mut ctx.out, Item::Str(name), score),
     });
 }
 

@@ -25,7 +25,7 @@ mod walk;
 
 pub(super) use add::{Conditions, Pairs, add};
 pub use add::{zadd, zincrby};
-pub(super) use collect::{Collected, store};
+pub(super) use collect::{MemberList, store};
 pub use combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
 pub use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
 pub use range::{zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore};
@@ -33,7 +33,7 @@ pub use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
 pub use walk::{zrandmember, zscan};
 
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, Held, KeyView, WrongType};
+use crate::keyspace::{EventClass, CollectionRef, KeyView, WrongType};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::packed::Item;
 use crate::types::zset::{Direction, Zset, ZsetRef};
@@ -42,8 +42,8 @@ use crate::types::zset::{Direction, Zset, ZsetRef};
 #[inline]
 pub(super) fn lookup<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<ZsetRef<'k>>, WrongType> {
     Ok(keys.collection::<Zset>(key)?.map(|held| match held {
-        Held::Packed(run) => ZsetRef::Compact(run),
-        Held::Full(set) => ZsetRef::Full(set),
+        CollectionRef::Packed(run) => ZsetRef::Compact(run),
+        CollectionRef::Full(set) => ZsetRef::Full(set),
     }))
 }
 
@@ -58,7 +58,7 @@ pub(super) fn write_name(out: &mut Writer<'_>, name: Item<'_>) {
 
 /// The layout of members and scores in a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shape {
+enum ReplyShape {
     Names,
     /// Member, score, member, score.
     Flat,
@@ -66,28 +66,28 @@ enum Shape {
     Nested,
 }
 
-impl Shape {
+impl ReplyShape {
     /// Returns the layout for a reply with or without WITHSCORES.
-    fn with_scores(asked: bool, proto: Proto) -> Shape {
+    fn with_scores(asked: bool, proto: Proto) -> ReplyShape {
         match (asked, proto) {
-            (false, _) => Shape::Names,
-            (true, Proto::Resp2) => Shape::Flat,
-            (true, Proto::Resp3) => Shape::Nested,
+            (false, _) => ReplyShape::Names,
+            (true, Proto::Resp2) => ReplyShape::Flat,
+            (true, Proto::Resp3) => ReplyShape::Nested,
         }
     }
 
     /// Writes the array header for `len` elements.
     fn begin(self, out: &mut Writer<'_>, len: usize) {
-        out.array(if self == Shape::Flat { 2 * len } else { len });
+        out.array(if self == ReplyShape::Flat { 2 * len } else { len });
     }
 
     #[inline]
     fn write(self, out: &mut Writer<'_>, name: Item<'_>, score: f64) {
-        if self == Shape::Nested {
+        if self == ReplyShape::Nested {
             out.array(2);
         }
         write_name(out, name);
-        if self != Shape::Names {
+        if self != ReplyShape::Names {
             out.double(score);
         }
     }

@@ -4,9 +4,9 @@
 
 use std::ops::Range;
 
-use super::Shape;
+use super::ReplyShape;
 use super::remove::remove_ranks;
-use crate::commands::blocking::{AtTimeout, until_of_seconds};
+use crate::commands::blocking::{TimeoutReply, deadline_from_seconds};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Kind;
@@ -63,7 +63,7 @@ impl End {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PopReply {
     /// Members and scores.
-    Plain(Shape),
+    Plain(ReplyShape),
     /// One flat array: the key, then members and scores.
     KeyFirst,
     /// The key, and an array of members with their scores.
@@ -83,13 +83,13 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize, form: PopReply) -
             PopReply::KeyFirst => {
                 out.array(1 + 2 * ranks.len());
                 out.bulk(key);
-                Shape::Flat
+                ReplyShape::Flat
             }
             PopReply::KeyAndArray => {
                 out.array(2);
                 out.bulk(key);
                 out.array(ranks.len());
-                Shape::Nested
+                ReplyShape::Nested
             }
         };
         set.for_each(ranks.clone(), end.direction(), |name, score| shape.write(out, name, score));
@@ -118,10 +118,10 @@ fn pop(ctx: &mut Ctx<'_>, args: &Args<'_>, end: End) -> Outcome {
         return Err(Error::Syntax);
     }
     let (count, shape) = match args.opt(2) {
-        None => (1, Shape::Flat),
+        None => (1, ReplyShape::Flat),
         Some(arg) => {
             let count = count(arg, 0, "ERR value is out of range, must be positive")?;
-            (count, Shape::with_scores(true, ctx.out.proto()))
+            (count, ReplyShape::with_scores(true, ctx.out.proto()))
         }
     };
     if take(ctx, args.get(1), end, count, PopReply::Plain(shape))?.is_none() {
@@ -178,13 +178,13 @@ pub fn zmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]
 pub fn bzmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let request = Request::parse(args, 2)?;
-    let until_ms = until_of_seconds(args.get(1), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(1), ctx.keys.now_ms())?;
     for at in ctx.candidates(request.keys.clone()) {
         if request.take(ctx, args.get(at))? {
             return Ok(());
         }
     }
-    ctx.block(request.keys, Kind::Zset, until_ms, AtTimeout::NullArray);
+    ctx.block(request.keys, Kind::Zset, until_ms, TimeoutReply::NullArray);
     Ok(())
 }
 
@@ -200,7 +200,7 @@ pub fn bzpopmax(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 fn pop_or_wait(ctx: &mut Ctx<'_>, args: &Args<'_>, end: End) -> Outcome {
     let keys = 1..args.len() - 1;
-    let until_ms = until_of_seconds(args.get(keys.end), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(keys.end), ctx.keys.now_ms())?;
     for at in ctx.candidates(keys.clone()) {
         let key = args.get(at);
         if take(ctx, key, end, 1, PopReply::KeyFirst)?.is_some() {
@@ -208,6 +208,6 @@ fn pop_or_wait(ctx: &mut Ctx<'_>, args: &Args<'_>, end: End) -> Outcome {
             return Ok(());
         }
     }
-    ctx.block(keys, Kind::Zset, until_ms, AtTimeout::NullArray);
+    ctx.block(keys, Kind::Zset, until_ms, TimeoutReply::NullArray);
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::collect::{Collected, store};
-use super::{Shape, bounds, lookup};
+use super::collect::{MemberList, store};
+use super::{ReplyShape, bounds, lookup};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
@@ -141,7 +141,7 @@ fn reply(ctx: &mut Ctx<'_>, args: &Args<'_>, by: Option<By>, direction: Option<D
         return Ok(());
     };
     let ranks = query.ranks(set);
-    let shape = Shape::with_scores(query.with_scores, out.proto());
+    let shape = ReplyShape::with_scores(query.with_scores, out.proto());
     shape.begin(out, ranks.len());
     set.for_each(ranks, query.direction, |name, score| shape.write(out, name, score));
     Ok(())
@@ -180,7 +180,7 @@ pub fn zrevrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
 pub fn zrangestore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let query = Query::parse(args, 2, RangeSyntax { by: None, direction: None, stores: true })?;
-    let mut result = Collected::default();
+    let mut result = MemberList::default();
     if let Some(set) = lookup(&mut ctx.keys, args.get(2))? {
         set.for_each(query.ranks(set), Direction::Ascending, |name, score| result.push(name, score));
     }

@@ -6,7 +6,7 @@ use super::{bounds, event, range};
 use crate::commands::options::int;
 use crate::commands::scratch::with_scratch;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::HeldMut;
+use crate::keyspace::CollectionMut;
 use crate::resp::{Args, Writer};
 use crate::types::zset::{Direction, Zset, ZsetRef, compact};
 
@@ -14,22 +14,22 @@ use crate::types::zset::{Direction, Zset, ZsetRef, compact};
 pub fn zrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let removed = with_scratch(|new| {
-        let (removed, left) = match ctx.keys.collection_to_change::<Zset>(key)? {
+        let (removed, left) = match ctx.keys.collection_for_write::<Zset>(key)? {
             None => (0, true),
-            Some(HeldMut::Full(set)) => {
+            Some(CollectionMut::Full(set)) => {
                 let removed = args.iter_from(2).filter(|member| set.remove(member).is_some()).count();
                 (removed, !set.is_empty())
             }
-            Some(HeldMut::Packed(run)) => {
+            Some(CollectionMut::Packed(run)) => {
                 let removed = remove_from_compact(run, new, args.iter_from(2));
                 if removed > 0 && !new.is_empty() {
                     ctx.keys.set_packed::<Zset>(key, new);
-                    return Ok(told(ctx, key, removed, "zrem", Left::Stored));
+                    return Ok(finish_removal(ctx, key, removed, "zrem", Remaining::Stored));
                 }
                 (removed, removed == 0)
             }
         };
-        Ok::<_, Error>(told(ctx, key, removed, "zrem", if left { Left::Changed } else { Left::Nothing }))
+        Ok::<_, Error>(finish_removal(ctx, key, removed, "zrem", if left { Remaining::Changed } else { Remaining::Nothing }))
     })?;
     ctx.out.int(removed as i64);
     Ok(())
@@ -56,7 +56,7 @@ fn remove_from_compact<'a>(run: &[u8], new: &mut Vec<u8>, members: impl Iterator
 
 /// The state of a sorted set after a removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum Remaining {
     Nothing,
     /// The set was modified in place, and the keyspace has not been notified yet.
     Changed,
@@ -64,19 +64,19 @@ pub enum Left {
 }
 
 /// Finishes a removal: emits the events, counts the changes and deletes the key if the set is empty. Returns `removed`.
-pub fn told(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, name: &'static str, left: Left) -> usize {
+pub fn finish_removal(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, name: &'static str, left: Remaining) -> usize {
     if removed == 0 {
         return 0;
     }
     match left {
-        Left::Nothing => {
+        Remaining::Nothing => {
             ctx.keys.remove(key);
         }
-        Left::Changed => ctx.keys.changed(key),
-        Left::Stored => {}
+        Remaining::Changed => ctx.keys.changed(key),
+        Remaining::Stored => {}
     }
     event(ctx, key, name);
-    if left == Left::Nothing {
+    if left == Remaining::Nothing {
         ctx.event(key, "del");
     }
     ctx.changed(removed as u64);
@@ -92,30 +92,30 @@ pub fn remove_ranks(
     find: impl FnOnce(ZsetRef<'_>, &mut Writer<'_>) -> Range<usize>,
 ) -> Result<Option<usize>, Error> {
     with_scratch(|new| {
-        let (removed, left) = match ctx.keys.collection_to_change::<Zset>(key)? {
+        let (removed, left) = match ctx.keys.collection_for_write::<Zset>(key)? {
             None => return Ok(None),
-            Some(HeldMut::Full(set)) => {
+            Some(CollectionMut::Full(set)) => {
                 let ranks = find(ZsetRef::Full(set), &mut ctx.out);
                 let removed = ranks.len();
                 if removed == set.len() {
                     // Delete the whole key instead, which allows the set to be freed lazily.
-                    (removed, Left::Nothing)
+                    (removed, Remaining::Nothing)
                 } else {
-                    (set.remove_range(ranks, |_, _| {}), Left::Changed)
+                    (set.remove_range(ranks, |_, _| {}), Remaining::Changed)
                 }
             }
-            Some(HeldMut::Packed(run)) => {
+            Some(CollectionMut::Packed(run)) => {
                 let ranks = find(ZsetRef::Compact(run), &mut ctx.out);
                 let removed = if ranks.is_empty() { 0 } else { compact::remove_range(run, ranks, new) };
                 if removed > 0 && !new.is_empty() {
                     ctx.keys.set_packed::<Zset>(key, new);
-                    (removed, Left::Stored)
+                    (removed, Remaining::Stored)
                 } else {
-                    (removed, Left::Nothing)
+                    (removed, Remaining::Nothing)
                 }
             }
         };
-        Ok(Some(told(ctx, key, removed, name, left)))
+        Ok(Some(finish_removal(ctx, key, removed, name, left)))
     })
 }
 

@@ -225,7 +225,7 @@ fn a_stored_result_has_no_expiry() {
 }
 
 #[test]
-fn what_zadd_refuses() {
+fn zadd_rejects_invalid_arguments() {
     let mut node = Node::new();
     check(
         &mut node,

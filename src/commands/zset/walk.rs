@@ -4,12 +4,12 @@ use std::ops::ControlFlow;
 
 use hashbrown::HashSet;
 
-use super::{Shape, lookup, write_name};
+use super::{ReplyShape, lookup, write_name};
 use crate::commands::options::int;
 use crate::commands::repeated::write_repeated;
-use crate::commands::scan_options::{self, Beside, ScanOptions};
+use crate::commands::scan_options::{self, ScanPayload, ScanOptions};
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 use crate::resp::{Args, DoubleText, Writer};
 use crate::types::numbers::general_17;
 use crate::types::packed::Item;
@@ -18,30 +18,30 @@ use crate::types::zset::{Direction, ScoreBound, ZsetRef, compact};
 /// ZRANDMEMBER key [count [WITHSCORES]]
 pub fn zrandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if args.len() > 2 {
-        return several(ctx, args);
+        return reply_with_count(ctx, args);
     }
-    let mut dice = ctx.keys.dice();
+    let mut rng = ctx.keys.rng();
     let Some(set) = lookup(&mut ctx.keys, args.get(1))? else {
         ctx.out.null();
         return Ok(());
     };
-    match pick(set, &mut dice) {
+    match pick(set, &mut rng) {
         Some((name, _)) => write_name(&mut ctx.out, name),
         None => ctx.out.null(),
     }
     Ok(())
 }
 
-fn pick<'a>(set: ZsetRef<'a>, dice: &mut Dice) -> Option<(Item<'a>, f64)> {
+fn pick<'a>(set: ZsetRef<'a>, rng: &mut Rng) -> Option<(Item<'a>, f64)> {
     match set {
-        ZsetRef::Compact(run) => set.get(dice.below(compact::len(run).max(1))),
+        ZsetRef::Compact(run) => set.get(rng.below(compact::len(run).max(1))),
         ZsetRef::Full(full) => {
-            full.random(|| dice.roll()).map(|element| (Item::Str(element.borrow().name()), element.score()))
+            full.random(|| rng.next_u64()).map(|element| (Item::Str(element.borrow().name()), element.score()))
         }
     }
 }
 
-fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+fn reply_with_count(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const OUT_OF_RANGE: Error =
         Error::text("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");
     let count = int(args.get(2))?;
@@ -55,32 +55,32 @@ fn several(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if with_scores && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(Error::text("ERR value is out of range"));
     }
-    let mut dice = ctx.keys.dice();
+    let mut rng = ctx.keys.rng();
     let out = &mut ctx.out;
     let set = lookup(&mut ctx.keys, args.get(1))?;
     let Some(set) = set.filter(|_| count != 0) else {
         out.array(0);
         return Ok(());
     };
-    let shape = Shape::with_scores(with_scores, out.proto());
+    let shape = ReplyShape::with_scores(with_scores, out.proto());
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count < 0 {
         shape.begin(out, wanted);
-        repeated(out, set, wanted, shape, dice);
+        write_with_repeats(out, set, wanted, shape, rng);
     } else {
-        distinct(out, set, wanted, shape, &mut dice);
+        write_distinct(out, set, wanted, shape, &mut rng);
     }
     Ok(())
 }
 
 /// Writes `wanted` random elements, which may repeat.
-fn repeated(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: Shape, dice: Dice) {
-    let draw = |out: &mut Writer<'_>, dice: &mut Dice| {
-        if let Some((name, score)) = pick(set, dice) {
+fn write_with_repeats(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: ReplyShape, rng: Rng) {
+    let draw = |out: &mut Writer<'_>, rng: &mut Rng| {
+        if let Some((name, score)) = pick(set, rng) {
             shape.write(out, name, score);
         }
     };
-    write_repeated(out, wanted as u64, dice, draw, |pool| {
+    write_repeated(out, wanted as u64, rng, draw, |pool| {
         set.for_each_from(ScoreBound::Included(f64::NEG_INFINITY), |name, score| {
             pool.add(|out| shape.write(out, name, score));
             if pool.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -89,7 +89,7 @@ fn repeated(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: Shape,
 }
 
 /// Writes up to `wanted` distinct random elements.
-fn distinct(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: Shape, dice: &mut Dice) {
+fn write_distinct(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: ReplyShape, rng: &mut Rng) {
     let len = set.len();
     shape.begin(out, wanted.min(len));
     if wanted >= len {
@@ -98,7 +98,7 @@ fn distinct(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: Shape,
     // Floyd's sampling algorithm: each step adds one rank, and all subsets are equally likely.
     let mut chosen = HashSet::with_capacity(wanted);
     for last in len - wanted..len {
-        let rank = dice.below(last + 1);
+        let rank = rng.below(last + 1);
         let rank = if chosen.insert(rank) { rank } else { last };
         chosen.insert(rank);
         if let Some((name, score)) = set.get(rank) {
@@ -112,16 +112,16 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let cursor = scan_options::cursor(args)?;
     let out = &mut ctx.out;
     let Some(set) = lookup(&mut ctx.keys, args.get(1))? else {
-        scan_options::reply_nothing(out);
+        scan_options::reply_empty(out);
         return Ok(());
     };
-    let options = ScanOptions::parse(args, Beside::Score)?;
+    let options = ScanOptions::parse(args, ScanPayload::Score)?;
     scan_options::reply(out, |found| match set {
         ZsetRef::Compact(run) => {
             for entry in compact::entries(run) {
                 let mut room = [0; _];
                 let name = entry.name.text(&mut room);
-                if options.wants(name) {
+                if options.matches(name) {
                     found.push(name);
                     if !options.names_only {
                         // In Redis, a small set drops the sign of zero.
@@ -133,7 +133,7 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         // As in Redis, a large set prints scores with 17 digits.
         ZsetRef::Full(full) => full.scan(cursor, options.count, |name, score| {
-            if options.wants(name) {
+            if options.matches(name) {
                 found.push(name);
                 if !options.names_only {
                     found.push(general_17(score).as_bytes());

@@ -87,7 +87,7 @@ impl Encoding {
 }
 
 /// A value converted to the encoding in which it will be stored.
-pub(super) enum Shaped<'a> {
+pub(super) enum StoredValue<'a> {
     Int(i64),
     Inline(&'a [u8]),
     InlineOwned(Bytes),
@@ -98,7 +98,7 @@ pub(super) enum Shaped<'a> {
     Object(Box<Object>),
 }
 
-impl<'a> From<NewCollection<'a>> for Shaped<'a> {
+impl<'a> From<NewCollection<'a>> for StoredValue<'a> {
     fn from(value: NewCollection<'a>) -> Self {
         match value {
             NewCollection::Packed(kind, bytes) => Self::Packed(kind, bytes),
@@ -107,7 +107,7 @@ impl<'a> From<NewCollection<'a>> for Shaped<'a> {
     }
 }
 
-impl<'a> Shaped<'a> {
+impl<'a> StoredValue<'a> {
     #[inline]
     pub(super) fn of(value: NewStr<'a>) -> Self {
         match value {
@@ -127,7 +127,7 @@ impl<'a> Shaped<'a> {
     }
 
     #[inline]
-    pub(super) fn form(&self) -> Encoding {
+    pub(super) fn encoding(&self) -> Encoding {
         match self {
             Self::Int(_) => Encoding::Int,
             Self::Inline(_) | Self::InlineOwned(_) => Encoding::Inline,

@@ -8,13 +8,13 @@ use bytes::{Bytes, BytesMut};
 use super::form::Encoding;
 use super::layout::layout;
 use super::{ADDRESS, Entry, tag_pointer};
-use crate::base::memory::{Moves, is_sparse};
+use crate::base::memory::{DefragStats, is_sparse};
 use crate::types::Object;
 
 impl Entry {
     /// Reallocates the parts of the entry and its value that are on sparse pages. Shared memory is not moved. A large
     /// collection takes several calls: pass 0 as `position` to start, then the returned cursor, until that is 0.
-    pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
+    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         moves.seen += 1;
         if self.is_lent() {
             return 0;

@@ -19,16 +19,16 @@ use super::arena::{Arena, CHUNK_CELLS};
 use super::directory::{Directory, Neighbour};
 use super::entry::Entry;
 use super::field_expiry::FieldExpiries;
-use super::hash::{Dice, Hasher, KeyHash, first_position, slot_at};
+use super::hash::{Rng, Hasher, KeyHash, first_position, slot_at};
 use super::prefetch;
-use super::segment::{NEVER, Segment, summand};
+use super::segment::{NEVER, Segment, capped_expiry};
 use super::snapshot::SnapshotProgress;
 use super::{NewCollection, NewStr};
 use crate::slots::SLOTS;
 use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN};
 
 /// Random picks attempted before falling back to a walk. A pick can fail on a sparse segment or chunk.
-const PICKS: usize = 100;
+const MAX_RANDOM_PICKS: usize = 100;
 
 /// The location of an entry, valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,12 +103,12 @@ impl Table {
     }
 
     /// Returns the position at which a walk from `cursor` starts, or `None` if it is past the end. Any value is valid.
-    pub fn enter(&self, cursor: u64) -> Option<u64> {
+    pub fn start_position(&self, cursor: u64) -> Option<u64> {
         (cursor <= self.directory.last()).then(|| cursor.max(self.directory.first()))
     }
 
     /// Clamps a position to the table's range, which may have changed since a walk began.
-    pub fn nearest(&self, position: u64) -> u64 {
+    pub fn clamp_position(&self, position: u64) -> u64 {
         position.clamp(self.directory.first(), self.directory.last())
     }
 
@@ -119,7 +119,7 @@ impl Table {
     }
 
     /// Returns the position after `last`, or `None` at the end of the table's range.
-    pub fn behind(&self, last: u64) -> Option<u64> {
+    pub fn position_after(&self, last: u64) -> Option<u64> {
         last.checked_add(1).filter(|next| *next <= self.directory.last())
     }
 
@@ -131,19 +131,19 @@ impl Table {
     /// Iterates over the segments that may hold keys of these slots, each with the slots that it fully or partly
     /// covers.
     pub fn segments_of(&self, slots: Range<u16>) -> impl Iterator<Item = (&Segment, RangeInclusive<u16>)> {
-        let mut at = self.enter(positions(&slots).0);
+        let mut at = self.start_position(positions(&slots).0);
         std::iter::from_fn(move || {
             let position = at.filter(|position| slots.contains(&slot_at(*position)))?;
             let (number, last) = self.segment_at(position);
             let segment = self.segment(number);
-            at = self.behind(last);
+            at = self.position_after(last);
             Some((segment, slot_at(position & !segment.free_bits())..=slot_at(last)))
         })
     }
 
     /// Finds an unexpired entry, searching segment by segment from the one at `from`.
     pub fn find_live(&self, from: u64, now_ms: u64) -> Option<EntryPlace> {
-        let mut at = Some(self.nearest(from));
+        let mut at = Some(self.clamp_position(from));
         while let Some(position) = at {
             let (number, last) = self.segment_at(position);
             let segment = self.segment(number);
@@ -151,7 +151,7 @@ impl Table {
             if let Some(bucket) = (0..segment.len()).find(live) {
                 return Some(EntryPlace { segment: number, bucket });
             }
-            at = self.behind(last);
+            at = self.position_after(last);
         }
         None
     }
@@ -165,7 +165,7 @@ impl Table {
     pub(super) fn slots_of(&self, hasher: &Hasher, segment: &Segment) -> RangeInclusive<u16> {
         let position = segment.iter().next().map_or(0, |entry| hasher.position(entry.key()));
         let free = if segment.len() > 0 { segment.free_bits() } else { u64::MAX };
-        slot_at(self.nearest(position & !free))..=slot_at(self.nearest(position | free))
+        slot_at(self.clamp_position(position & !free))..=slot_at(self.clamp_position(position | free))
     }
 
     /// Returns whether the running snapshot has yet to write the segment.
@@ -187,13 +187,13 @@ impl Table {
 
     /// Prefetches the entries of these keys. See the `prefetch` module.
     pub fn prefetch(&self, keys: &[KeyHash]) {
-        for keys in keys.chunks(prefetch::AT_ONCE) {
+        for keys in keys.chunks(prefetch::PREFETCH_BATCH) {
             self.prefetch_some(keys);
         }
     }
 
     fn prefetch_some(&self, keys: &[KeyHash]) {
-        let mut segments = [0; prefetch::AT_ONCE];
+        let mut segments = [0; prefetch::PREFETCH_BATCH];
         for (segment, key) in segments.iter_mut().zip(keys) {
             *segment = self.directory.find(key.position());
             prefetch::line(self.segments.get(*segment));
@@ -219,14 +219,14 @@ impl Table {
 
     #[inline]
     pub fn entry(&self, place: EntryPlace) -> &Entry {
-        let Some(entry) = self.segments.get(place.segment).get(place.bucket) else { stale(place) };
+        let Some(entry) = self.segments.get(place.segment).get(place.bucket) else { panic_stale_place(place) };
         entry
     }
 
     /// Borrows an entry mutably. The caller must not change its expiry.
     #[inline]
     pub fn entry_mut(&mut self, place: EntryPlace) -> &mut Entry {
-        let Some(entry) = self.segments.get_mut(place.segment).get_mut(place.bucket) else { stale(place) };
+        let Some(entry) = self.segments.get_mut(place.segment).get_mut(place.bucket) else { panic_stale_place(place) };
         entry
     }
 
@@ -254,7 +254,7 @@ impl Table {
     fn split(&mut self, hasher: &Hasher, position: u64, number: u32) -> u32 {
         let free = self.segments.get(number).free_bits();
         // Only the part of the segment within the shard's range counts.
-        let bit = (self.nearest(position & !free) ^ self.nearest(position | free)).leading_zeros() as u8;
+        let bit = (self.clamp_position(position & !free) ^ self.clamp_position(position | free)).leading_zeros() as u8;
         let segment = self.segments.get_mut(number);
         let before = segment.table_bytes();
         let upper = segment.split(hasher, bit);
@@ -269,14 +269,14 @@ impl Table {
     pub fn remove(&mut self, place: EntryPlace, hash: KeyHash) -> Entry {
         let entry = self.take(place);
         self.field_expiries.note(hash, entry.field_expiry(), None);
-        self.tidy(hash.position());
+        self.shrink_or_merge(hash.position());
         entry
     }
 
     /// Removes an entry without shrinking or merging its segment. Call [`Table::shrink_or_merge`] once no `EntryPlace`
     /// is in use.
     pub(super) fn take(&mut self, place: EntryPlace) -> Entry {
-        let Some(entry) = self.segments.get_mut(place.segment).take(place.bucket) else { stale(place) };
+        let Some(entry) = self.segments.get_mut(place.segment).take(place.bucket) else { panic_stale_place(place) };
         self.len -= 1;
         if let Some(at_ms) = entry.expire_at_ms() {
             self.uncount_expiry(place.segment, at_ms);
@@ -285,7 +285,7 @@ impl Table {
     }
 
     /// Shrinks or merges the segment at the position after removals.
-    pub(super) fn tidy(&mut self, position: u64) {
+    pub(super) fn shrink_or_merge(&mut self, position: u64) {
         let number = self.directory.find(position);
         let segment = self.segments.get_mut(number);
         let before = segment.table_bytes();
@@ -353,9 +353,9 @@ impl Table {
     }
 
     fn count_expiry(&mut self, segment: u32, at_ms: u64) {
-        *self.volatile_near(segment) += 1;
+        *self.chunk_volatile_mut(segment) += 1;
         self.volatile += 1;
-        self.expiry_sum_ms += u128::from(summand(at_ms));
+        self.expiry_sum_ms += u128::from(capped_expiry(at_ms));
         self.next_due_ms = self.next_due_ms.min(at_ms);
         self.walk_earliest_ms = self.walk_earliest_ms.min(at_ms);
     }
@@ -363,19 +363,19 @@ impl Table {
     fn uncount_expiry(&mut self, segment: u32, at_ms: u64) {
         self.volatile_in_chunk[segment as usize / CHUNK_CELLS] -= 1;
         self.volatile -= 1;
-        self.expiry_sum_ms -= u128::from(summand(at_ms));
+        self.expiry_sum_ms -= u128::from(capped_expiry(at_ms));
     }
 
     fn move_volatile(&mut self, from: u32, to: u32, count: u32) {
         if count > 0 {
-            *self.volatile_near(from) -= count;
-            *self.volatile_near(to) += count;
+            *self.chunk_volatile_mut(from) -= count;
+            *self.chunk_volatile_mut(to) += count;
         }
     }
 
     /// Returns the counter of entries with an expiry for the segment's arena chunk.
     #[inline]
-    fn volatile_near(&mut self, segment: u32) -> &mut u32 {
+    fn chunk_volatile_mut(&mut self, segment: u32) -> &mut u32 {
         let chunk = segment as usize / CHUNK_CELLS;
         if self.volatile_in_chunk.len() <= chunk {
             self.volatile_in_chunk.resize(chunk + 1, 0);
@@ -384,7 +384,7 @@ impl Table {
     }
 
     /// Recomputes and returns the segment's earliest expiry, after its expired entries were removed.
-    pub(super) fn tighten(&mut self, number: u32) -> u64 {
+    pub(super) fn tighten_earliest(&mut self, number: u32) -> u64 {
         let segment = self.segments.get_mut(number);
         segment.tighten_earliest();
         segment.earliest_ms
@@ -392,10 +392,10 @@ impl Table {
 
     /// Picks a non-empty segment with probability proportional to its length, so that a random entry of it is a uniform
     /// pick. Returns `None` if all attempts fail.
-    pub fn pick_segment(&self, dice: &mut Dice) -> Option<u32> {
-        for _ in 0..PICKS {
-            let Some(number) = self.segments.pick(dice.roll()) else { continue };
-            if dice.below(MAX_SEGMENT_LEN) < self.segments.get(number).len() {
+    pub fn pick_segment(&self, rng: &mut Rng) -> Option<u32> {
+        for _ in 0..MAX_RANDOM_PICKS {
+            let Some(number) = self.segments.pick(rng.next_u64()) else { continue };
+            if rng.below(MAX_SEGMENT_LEN) < self.segments.get(number).len() {
                 return Some(number);
             }
         }
@@ -403,9 +403,9 @@ impl Table {
     }
 
     /// Returns the first non-empty segment from a random position onwards, wrapping around.
-    pub fn walk_to_segment(&self, dice: &mut Dice) -> Option<u32> {
+    pub fn walk_to_segment(&self, rng: &mut Rng) -> Option<u32> {
         let (first, range) = (self.directory.first(), self.directory.last() - self.directory.first());
-        let start = first + ((u128::from(dice.roll()) * u128::from(range)) >> 64) as u64;
+        let start = first + ((u128::from(rng.next_u64()) * u128::from(range)) >> 64) as u64;
         let mut at = start;
         let mut wrapped = false;
         loop {
@@ -416,7 +416,7 @@ impl Table {
             if wrapped && last >= start {
                 return None;
             }
-            at = self.behind(last).unwrap_or_else(|| {
+            at = self.position_after(last).unwrap_or_else(|| {
                 wrapped = true;
                 first
             });
@@ -424,26 +424,26 @@ impl Table {
     }
 
     /// Returns a segment that has an entry with an expiry, searching from a random segment.
-    pub fn find_volatile_segment(&self, dice: &mut Dice) -> Option<u32> {
+    pub fn find_volatile_segment(&self, rng: &mut Rng) -> Option<u32> {
         let chunks = self.volatile_in_chunk.len();
-        let start = dice.below(chunks.max(1));
+        let start = rng.below(chunks.max(1));
         let chunk = (start..chunks).chain(0..start).find(|chunk| self.volatile_in_chunk[*chunk] > 0)?;
         let cells = self.segments.cells(chunk);
-        let start = dice.below(cells.len().max(1));
+        let start = rng.below(cells.len().max(1));
         let cell = (start..cells.len()).chain(0..start).find(|cell| cells[*cell].volatile() > 0)?;
         Some((chunk * CHUNK_CELLS + cell) as u32)
     }
 
     /// Picks a random entry. Returns `None` if the table is empty.
-    pub fn pick(&self, dice: &mut Dice) -> Option<EntryPlace> {
+    pub fn pick(&self, rng: &mut Rng) -> Option<EntryPlace> {
         if self.len == 0 {
             return None;
         }
-        let segment = match self.pick_segment(dice) {
+        let segment = match self.pick_segment(rng) {
             Some(number) => number,
-            None => self.walk_to_segment(dice)?,
+            None => self.walk_to_segment(rng)?,
         };
-        Some(EntryPlace { segment, bucket: dice.below(self.segment(segment).len()) })
+        Some(EntryPlace { segment, bucket: rng.below(self.segment(segment).len()) })
     }
 
     /// Returns the number of arena cells that [`Table::pop_segment`] has not removed yet.
@@ -477,7 +477,7 @@ fn positions(slots: &Range<u16>) -> (u64, u64) {
 }
 
 #[cold]
-fn stale(place: EntryPlace) -> ! {
+fn panic_stale_place(place: EntryPlace) -> ! {
     panic!("{place:?} was used after its entry went away")
 }
 

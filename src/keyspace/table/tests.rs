@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::rng::Rng;
 use crate::slots::{SLOTS, SlotHandover, SlotMap, slot_of};
 use proptest::prelude::*;
 use std::time::Instant;
@@ -28,7 +29,7 @@ impl Table {
                 assert_eq!(entry.tag(), hash.tag());
                 if let Some(at_ms) = entry.expire_at_ms() {
                     assert!(segment.earliest_ms <= at_ms && self.next_due_ms <= at_ms);
-                    sum += u128::from(summand(at_ms));
+                    sum += u128::from(capped_expiry(at_ms));
                     chunks[number as usize / CHUNK_CELLS] += 1;
                 }
             }
@@ -36,13 +37,13 @@ impl Table {
             assert_eq!(segment.volatile(), own);
             assert_eq!(
                 segment.expiry_sum_ms(),
-                segment.iter().filter_map(Entry::expire_at_ms).map(summand).sum::<u64>()
+                segment.iter().filter_map(Entry::expire_at_ms).map(capped_expiry).sum::<u64>()
             );
             volatile += own;
             len += segment.len();
             bytes += segment.table_bytes();
             count += 1;
-            match self.behind(last) {
+            match self.position_after(last) {
                 Some(next) => at = next,
                 None => break,
             }
@@ -73,7 +74,7 @@ fn owned(slots: &Range<u16>, name: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn grows_and_returns_to_nothing() {
+fn grows_and_shrinks_back_to_empty() {
     for (shard, shards) in [(0, 1), (1, 2), (0, 3), (2, 3), (4, 7)] {
         let slots = SlotMap::even(shards).range_of(shard);
         let hasher = Hasher::new(shard as u64);
@@ -153,14 +154,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn slots_come_and_go(steps in steps(), ends in (0..200u16, 0..200u16)) {
+    fn slots_move_between_tables(steps in steps(), ends in (0..200u16, 0..200u16)) {
         let hasher = Hasher::new(7);
         let (from, to) = (ends.0, SLOTS - ends.1);
         let fits = |n: &usize| (from..to).contains(&slot_of(name(*n).as_bytes()));
         let mut map = map_of(from..to, (from + to) / 2);
         let mut tables = [1, 2].map(|shard| Table::new(&map.range_of(shard)));
         let mut present = std::collections::BTreeSet::new();
-        let owner = |map: &SlotMap, n: usize| map.core_of_key(name(n).as_bytes()) - 1;
+        let owner = |map: &SlotMap, n: usize| map.shard_of_key(name(n).as_bytes()) - 1;
         for step in steps.into_iter().chain([Step::Remove(0, 6000)]) {
             match step {
                 Step::Add(first, count) => for n in (first..first + count).filter(fits) {
@@ -175,7 +176,7 @@ proptest! {
                 },
                 Step::Move(slot, pins) => {
                     let pins = pins.into_iter().map(|(slot, shard)| (slot.clamp(from, to - 1), shard + 1));
-                    move_slots(&mut tables, &hasher, &mut map, map_of(from..to, slot.clamp(from, to)).pinning(pins));
+                    move_slots(&mut tables, &hasher, &mut map, map_of(from..to, slot.clamp(from, to)).with_pins(pins));
                 }
             }
             tables.iter().for_each(|table| table.check(&hasher));
@@ -242,10 +243,10 @@ fn picks_are_fair() {
     for n in 0..keys {
         fill(&mut table, &hasher, if n % 2 == 0 { format!("{{tag}}{n}") } else { format!("spread:{n}") }, None);
     }
-    let mut dice = Dice::new(11);
+    let mut rng = Rng::new(11);
     let mut picked = std::collections::HashMap::<Vec<u8>, usize>::new();
     for _ in 0..keys * 50 {
-        let place = table.pick(&mut dice).expect("a key");
+        let place = table.pick(&mut rng).expect("a key");
         *picked.entry(table.entry(place).key().to_vec()).or_default() += 1;
     }
     assert_eq!(picked.len(), keys);
@@ -261,10 +262,10 @@ fn rare_expiries_are_found() {
     for n in 0..50_000 {
         fill(&mut table, &hasher, format!("key:{n}"), (n == 31_000).then_some(7));
     }
-    let number = table.find_volatile_segment(&mut Dice::new(1)).expect("the segment");
+    let number = table.find_volatile_segment(&mut Rng::new(1)).expect("the segment");
     assert_eq!(table.segment(number).volatile(), 1);
     empty(&mut table, &hasher, "key:31000");
-    assert_eq!(table.find_volatile_segment(&mut Dice::new(1)), None);
+    assert_eq!(table.find_volatile_segment(&mut Rng::new(1)), None);
 }
 
 /// Measures the overhead per key and the slowest insertion. Resident memory is meaningful only in the first line,
@@ -284,14 +285,14 @@ fn million_keys() {
             let hash = hasher.hash(key.as_bytes());
             let at = Instant::now();
             let entry = Entry::new(hash.tag(), key.as_bytes(), NewStr::Copy(&[b'x'; 64]), None, 0);
-            tables[map.core_of(hash.slot)].insert(&hasher, hash, entry);
+            tables[map.shard_of(hash.slot)].insert(&hasher, hash, entry);
             longest = longest.max(at.elapsed().as_micros());
         }
         let insert_ns = start.elapsed().as_nanos() as usize / count;
         let start = Instant::now();
         for key in &keys {
             let hash = hasher.hash(key.as_bytes());
-            std::hint::black_box(tables[map.core_of(hash.slot)].find(hash, key.as_bytes()));
+            std::hint::black_box(tables[map.shard_of(hash.slot)].find(hash, key.as_bytes()));
         }
         let find_ns = start.elapsed().as_nanos() as usize / count;
         let per_key = |after: usize, before: usize| (after as f64 - before as f64) / count as f64 - 84.0;
@@ -319,7 +320,7 @@ fn a_large_table_moves_by_whole_segments_in_either_direction() {
         [SLOTS - 1, tagged + 1, tagged, 1, 0, tagged, tagged + 1, 77, SLOTS].map(|border| map_of(0..SLOTS, border));
     // The pinned slot leaves a gap, and stays in place while the slots around it move.
     let pinned = [(SLOTS, 2), (SLOTS, 1), (1, 1), (1, 2), (SLOTS - 1, 2)];
-    let pinned = pinned.map(|(border, shard)| map_of(0..SLOTS, border).pinning([(tagged, shard)]));
+    let pinned = pinned.map(|(border, shard)| map_of(0..SLOTS, border).with_pins([(tagged, shard)]));
     for next in ranges.into_iter().chain(pinned) {
         for (table, shard) in tables.iter().zip(1..) {
             let handovers = map.handovers(shard, &next);

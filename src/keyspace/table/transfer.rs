@@ -27,18 +27,18 @@ pub struct Detached {
 impl Table {
     /// Returns the number of transfers needed to move all slots.
     pub fn transfers(&self) -> usize {
-        self.segments() * self.transfers_a_segment()
+        self.segments() * self.transfers_per_segment()
     }
 
     /// Returns the average transfers per segment. Searching a segment for expiring fields takes about as long as moving
     /// it.
-    fn transfers_a_segment(&self) -> usize {
+    fn transfers_per_segment(&self) -> usize {
         1 + self.field_expiries.len().div_ceil(self.segments())
     }
 
     /// Returns the number of transfers needed to move `slots`. Counting stops above `enough`.
     pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
-        let (mut count, each) = (0, self.transfers_a_segment());
+        let (mut count, each) = (0, self.transfers_per_segment());
         for (segment, covered) in self.segments_of(slots.clone()) {
             let is_whole = slots.contains(covered.start()) && slots.contains(covered.end());
             count += if is_whole { each } else { 1 + segment.len() };
@@ -53,14 +53,14 @@ impl Table {
     /// its segments are about as deep as the first.
     pub fn estimate_transfers(&self, slot: u16) -> usize {
         let depth = self.segment(self.directory.find(first_position(slot))).depth;
-        self.transfers_a_segment() << u32::from(depth).saturating_sub(SLOT_BITS).min(u32::BITS)
+        self.transfers_per_segment() << u32::from(depth).saturating_sub(SLOT_BITS).min(u32::BITS)
     }
 
     /// Removes the keys of these slots. [`Table::change_slots`] frees the empty segments that remain.
     pub fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> Detached {
         let (first, last) = positions(slots);
         let mut detached = Detached::default();
-        let mut at = self.enter(first).filter(|_| !slots.is_empty());
+        let mut at = self.start_position(first).filter(|_| !slots.is_empty());
         while let Some(position) = at.filter(|position| *position <= last) {
             let (number, end) = self.segment_at(position);
             let start = position & !self.segment(number).free_bits();
@@ -73,9 +73,9 @@ impl Table {
                 }
                 detached.segments.push((start, segment));
             }
-            at = self.behind(end);
+            at = self.position_after(end);
         }
-        [first, last].into_iter().for_each(|end| self.tidy(self.nearest(end)));
+        [first, last].into_iter().for_each(|end| self.shrink_or_merge(self.clamp_position(end)));
         detached
     }
 
@@ -104,7 +104,7 @@ impl Table {
     /// Adds the keys of slots that this table has gained through [`Table::change_slots`].
     pub fn attach(&mut self, hasher: &Hasher, Detached { segments, field_expiries, mut entries }: Detached) {
         for (start, segment) in segments {
-            match self.vacancy(hasher, start, start | segment.free_bits()) {
+            match self.make_empty_segment(hasher, start, start | segment.free_bits()) {
                 Some(number) => drop(self.replace_segment(number, segment)),
                 None => entries.extend(segment.into_entries()),
             }
@@ -119,11 +119,11 @@ impl Table {
 
     /// Splits until one empty segment covers exactly `first..=last`, and returns it. Returns `None` if several segments
     /// already cover the range.
-    fn vacancy(&mut self, hasher: &Hasher, first: u64, last: u64) -> Option<u32> {
+    fn make_empty_segment(&mut self, hasher: &Hasher, first: u64, last: u64) -> Option<u32> {
         let mut number = self.directory.find(first);
         loop {
             let segment = self.segment(number);
-            let (start, end) = (self.nearest(first & !segment.free_bits()), self.nearest(first | segment.free_bits()));
+            let (start, end) = (self.clamp_position(first & !segment.free_bits()), self.clamp_position(first | segment.free_bits()));
             if start == first && end <= last {
                 return (end == last && segment.len() == 0).then_some(number);
             }
@@ -139,7 +139,7 @@ impl Table {
         self.len = self.len - old.len() + new.len();
         self.segment_table_bytes = self.segment_table_bytes - old.table_bytes() + new.table_bytes();
         self.volatile = self.volatile - old.volatile() + new.volatile();
-        let near = self.volatile_near(number);
+        let near = self.chunk_volatile_mut(number);
         *near = *near - old.volatile() as u32 + new.volatile() as u32;
         self.expiry_sum_ms = self.expiry_sum_ms - u128::from(old.expiry_sum_ms()) + u128::from(new.expiry_sum_ms());
         self.next_due_ms = self.next_due_ms.min(new.earliest_ms);
@@ -194,10 +194,10 @@ impl Table {
     /// Merges the segments of departed slots that form a gap in the table's range.
     fn merge_within(&mut self, slots: &Range<u16>) {
         let (first, last) = positions(slots);
-        let mut at = self.enter(first);
+        let mut at = self.start_position(first);
         while let Some(position) = at.filter(|position| *position <= last) {
             self.merge_around(position);
-            at = self.behind(self.segment_at(position).1);
+            at = self.position_after(self.segment_at(position).1);
         }
     }
 

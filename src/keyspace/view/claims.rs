@@ -33,12 +33,12 @@ impl KeyView<'_> {
     pub(super) fn find_home(&mut self, hash: KeyHash, key: &[u8]) {
         self.home = self.home_of(hash);
         if self.home == Home::Strays && !self.space.is_stray(self.db, hash) {
-            self.go_astray(hash, key, "uses a key that it has not declared");
+            self.redirect_to_scratch(hash, key, "uses a key that it has not declared");
         }
     }
 
     #[cold]
-    fn go_astray(&mut self, hash: KeyHash, key: &[u8], what: &str) {
+    fn redirect_to_scratch(&mut self, hash: KeyHash, key: &[u8], what: &str) {
         self.space.add_stray(self.db, hash, key, what);
         self.home = Home::Strays;
         self.is_mixed = true;
@@ -55,15 +55,15 @@ impl KeyView<'_> {
     /// Returns the place at which the entry may be modified. If the entry is lent, that is a throwaway copy in the
     /// scratch keyspace.
     #[inline]
-    pub(super) fn place_to_change(&mut self, key: &[u8], place: EntryPlace) -> EntryPlace {
-        if self.table().entry(place).is_lent() { self.change_astray(key, place) } else { place }
+    pub(super) fn place_for_write(&mut self, key: &[u8], place: EntryPlace) -> EntryPlace {
+        if self.table().entry(place).is_lent() { self.copy_to_scratch(key, place) } else { place }
     }
 
     #[cold]
-    fn change_astray(&mut self, key: &[u8], place: EntryPlace) -> EntryPlace {
+    fn copy_to_scratch(&mut self, key: &[u8], place: EntryPlace) -> EntryPlace {
         let hash = self.hash(key);
         let copy = self.table().entry_mut(place).duplicate();
-        self.go_astray(hash, key, "modifies a read-only key");
+        self.redirect_to_scratch(hash, key, "modifies a read-only key");
         self.insert_entry(hash, copy)
     }
 
@@ -74,7 +74,7 @@ impl KeyView<'_> {
             && let Some(borrowed) = &self.borrowed
             && !borrowed.claims.may_change(db, hash)
         {
-            self.go_astray(hash, entry.key(), "creates a key that it may only read");
+            self.redirect_to_scratch(hash, entry.key(), "creates a key that it may only read");
         }
         self.space().insert(db, hash, entry)
     }

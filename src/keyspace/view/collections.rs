@@ -5,26 +5,26 @@ use super::claims::Home;
 use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::expiry::ExpiryMode;
-use crate::keyspace::field_expiry::FIELDS_ON_THE_WAY;
+use crate::keyspace::field_expiry::MAX_LAZY_EXPIRED_FIELDS;
 use crate::types::Collection;
-use crate::types::value::{Held, HeldMut, NewCollection, ValueRef, WrongType};
+use crate::types::value::{CollectionRef, CollectionMut, NewCollection, ValueRef, WrongType};
 
 impl KeyView<'_> {
     /// Returns the collection at `key` for a read command. Counts a hit or miss, and updates the access clock.
     #[inline]
-    pub fn collection<T: Collection>(&mut self, key: &[u8]) -> Result<Option<Held<'_, T>>, WrongType> {
-        let Some(place) = self.look_counted(key) else { return Ok(None) };
+    pub fn collection<T: Collection>(&mut self, key: &[u8]) -> Result<Option<CollectionRef<'_, T>>, WrongType> {
+        let Some(place) = self.lookup_counted(key) else { return Ok(None) };
         self.touch_at(place);
         match self.table().entry(place).value() {
-            ValueRef::Packed(kind, bytes) if kind == T::KIND => Ok(Some(Held::Packed(bytes))),
-            ValueRef::Object(object) => T::of(object).map(|full| Some(Held::Full(full))).ok_or(WrongType),
+            ValueRef::Packed(kind, bytes) if kind == T::KIND => Ok(Some(CollectionRef::Packed(bytes))),
+            ValueRef::Object(object) => T::of(object).map(|full| Some(CollectionRef::Full(full))).ok_or(WrongType),
             ValueRef::Packed(..) | ValueRef::Str(_) => Err(WrongType),
         }
     }
 
     /// Borrows a collection that [`Self::collection`] has already found, for commands that read several at once.
     /// Updates neither statistics nor the access clock.
-    pub fn found<T: Collection>(&self, key: &[u8]) -> Option<Held<'_, T>> {
+    pub fn peek_collection<T: Collection>(&self, key: &[u8]) -> Option<CollectionRef<'_, T>> {
         let hash = self.space.hasher.hash(key);
         let space = match (self.home_of(hash), &self.borrowed) {
             (Home::Here, _) => &*self.space,
@@ -34,8 +34,8 @@ impl KeyView<'_> {
         };
         let table = &space.tables[self.db];
         match table.entry(table.find(hash, key)?).value() {
-            ValueRef::Packed(kind, bytes) if kind == T::KIND => Some(Held::Packed(bytes)),
-            ValueRef::Object(object) => T::of(object).map(Held::Full),
+            ValueRef::Packed(kind, bytes) if kind == T::KIND => Some(CollectionRef::Packed(bytes)),
+            ValueRef::Object(object) => T::of(object).map(CollectionRef::Full),
             ValueRef::Packed(..) | ValueRef::Str(_) => None,
         }
     }
@@ -44,24 +44,24 @@ impl KeyView<'_> {
     /// caller that modifies a full collection must call [`Self::changed`], and must remove the key if the collection
     /// becomes empty.
     #[inline]
-    pub fn collection_to_change<T: Collection>(&mut self, key: &[u8]) -> Result<Option<HeldMut<'_, T>>, WrongType> {
-        let Some(place) = self.look(key) else { return Ok(None) };
+    pub fn collection_for_write<T: Collection>(&mut self, key: &[u8]) -> Result<Option<CollectionMut<'_, T>>, WrongType> {
+        let Some(place) = self.lookup(key) else { return Ok(None) };
         self.touch_at(place);
         let entry = self.table().entry(place);
         if entry.kind() != T::KIND {
             return Err(WrongType);
         }
         if let ValueRef::Object(_) = entry.value() {
-            let (table, place) = self.table_to_change(key, place);
+            let (table, place) = self.table_for_write(key, place);
             return table
                 .entry_mut(place)
                 .object_mut()
                 .and_then(T::of_mut)
-                .map(|full| Some(HeldMut::Full(full)))
+                .map(|full| Some(CollectionMut::Full(full)))
                 .ok_or(WrongType);
         }
         match self.table().entry(place).value() {
-            ValueRef::Packed(_, bytes) => Ok(Some(HeldMut::Packed(bytes))),
+            ValueRef::Packed(_, bytes) => Ok(Some(CollectionMut::Packed(bytes))),
             ValueRef::Str(_) | ValueRef::Object(_) => Err(WrongType),
         }
     }
@@ -72,7 +72,7 @@ impl KeyView<'_> {
     #[inline]
     pub fn expire_fields<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
         // Check both tables that could hold the key, which avoids hashing it.
-        let is_due = |space: &Keyspace| space.tables[self.db].field_expiries.any(self.now_ms);
+        let is_due = |space: &Keyspace| space.tables[self.db].field_expiries.any_due(self.now_ms);
         if is_due(self.space) || self.borrowed.as_deref().is_some_and(is_due) {
             self.expire_fields_of(key, named);
         }
@@ -81,9 +81,9 @@ impl KeyView<'_> {
     #[cold]
     fn expire_fields_of<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
         let hash = self.hash(key);
-        let Some(place) = self.look(key) else { return };
+        let Some(place) = self.lookup(key) else { return };
         let (db, now_ms) = (self.db, self.now_ms);
-        self.space().expire_fields(db, place, hash, now_ms, FIELDS_ON_THE_WAY, named);
+        self.space().expire_fields(db, place, hash, now_ms, MAX_LAZY_EXPIRED_FIELDS, named);
     }
 
     /// Returns the time to compare field expiries with: fields that expire earlier are invisible. It is 0 for commands
@@ -112,9 +112,9 @@ impl KeyView<'_> {
     /// Stores a packed or full collection. An existing value is replaced and its expiry kept.
     pub fn set_collection(&mut self, key: &[u8], value: NewCollection<'_>) {
         let hash = self.hash(key);
-        match self.look(key) {
+        match self.lookup(key) {
             Some(place) => {
-                let (table, place) = self.table_to_change(key, place);
+                let (table, place) = self.table_for_write(key, place);
                 table.assign_collection(place, hash, value);
             }
             None => {

@@ -3,30 +3,30 @@
 use super::KeyView;
 use crate::keyspace::entry::{EMBEDDED_BYTES, Entry, RAW};
 use crate::keyspace::eviction::Policy;
-use crate::types::value::{Expiry, Meta, NewCollection, NewStr, Taken, Value};
+use crate::types::value::{Expiry, Meta, NewCollection, NewStr, DetachedValue, Value};
 
 impl KeyView<'_> {
     /// Removes the key and returns its value and expiry.
-    pub fn take(&mut self, key: &[u8]) -> Option<Taken> {
-        let place = self.look(key)?;
+    pub fn take(&mut self, key: &[u8]) -> Option<DetachedValue> {
+        let place = self.lookup(key)?;
         let hash = self.hash(key);
         let entry = self.remove_at(hash, key, place);
         self.modified(hash, key);
         let (raw, expire_at_ms) = (entry.encoding() == RAW, entry.expire_at_ms());
-        Some(Taken { value: entry.into_value(), raw, expire_at_ms })
+        Some(DetachedValue { value: entry.into_value(), raw, expire_at_ms })
     }
 
     /// Returns a copy of the key's value and expiry, sharing large strings. Updates neither statistics nor the access
     /// clock.
-    pub fn copy(&mut self, key: &[u8]) -> Option<Taken> {
-        let place = self.look(key)?;
+    pub fn copy(&mut self, key: &[u8]) -> Option<DetachedValue> {
+        let place = self.lookup(key)?;
         let entry = self.table().entry_mut(place);
         let (raw, expire_at_ms) = (entry.encoding() == RAW, entry.expire_at_ms());
-        Some(Taken { value: entry.shared_value(), raw, expire_at_ms })
+        Some(DetachedValue { value: entry.shared_value(), raw, expire_at_ms })
     }
 
     /// Stores a value as a new key, discarding any existing one.
-    pub fn put(&mut self, key: &[u8], taken: Taken) {
+    pub fn put(&mut self, key: &[u8], taken: DetachedValue) {
         self.discard(key);
         let expiry = taken.expire_at_ms.map_or(Expiry::None, Expiry::AtMs);
         match taken.value {
@@ -36,9 +36,9 @@ impl KeyView<'_> {
                 self.set_string(key, NewStr::Text(text), expiry);
                 if taken.raw
                     && short
-                    && let Some(place) = self.look(key)
+                    && let Some(place) = self.lookup(key)
                 {
-                    let (table, place) = self.table_to_change(key, place);
+                    let (table, place) = self.table_for_write(key, place);
                     table.entry_mut(place).bytes_mut(0);
                 }
             }
@@ -59,7 +59,7 @@ impl KeyView<'_> {
 
     /// Returns the metadata for OBJECT and MEMORY USAGE. Updates neither statistics nor the access clock.
     pub fn meta(&mut self, key: &[u8]) -> Option<Meta> {
-        let place = self.look(key)?;
+        let place = self.lookup(key)?;
         let (policy, now_ms) = (self.policy, self.now_ms);
         let entry = self.table().entry(place);
         Some(Meta {
@@ -73,27 +73,27 @@ impl KeyView<'_> {
 
     /// Sets the key's idle time, for RESTORE's IDLETIME. Does nothing under an LFU policy.
     pub fn set_idle_ms(&mut self, key: &[u8], idle_ms: u64) {
-        if !self.counts_frequency() {
+        if !self.is_lfu() {
             self.set_clock(key, Policy::idle_clock(idle_ms, self.now_ms));
         }
     }
 
     /// Sets the key's LFU counter, for RESTORE's FREQ. Does nothing unless the policy is LFU.
     pub fn set_frequency(&mut self, key: &[u8], frequency: u8) {
-        if self.counts_frequency() {
+        if self.is_lfu() {
             self.set_clock(key, Policy::frequency_clock(frequency, self.now_ms));
         }
     }
 
     fn set_clock(&mut self, key: &[u8], clock: u32) {
-        if let Some(place) = self.look(key) {
+        if let Some(place) = self.lookup(key) {
             self.table().entry_mut(place).set_clock(clock);
         }
     }
 
     /// Returns whether `maxmemory-policy` is an LFU policy, which enables OBJECT FREQ instead of OBJECT IDLETIME.
-    pub fn counts_frequency(&self) -> bool {
-        self.policy.kind.counts_frequency()
+    pub fn is_lfu(&self) -> bool {
+        self.policy.kind.is_lfu()
     }
 }
 

@@ -116,14 +116,14 @@ pub fn elements(der: &[u8]) -> Option<Vec<&[u8]>> {
 
 /// Parses a SEQUENCE that begins with an object identifier. Returns the identifier in dotted form, and the last
 /// element.
-pub fn identified(der: &[u8]) -> Option<(String, &[u8])> {
+pub fn oid_and_value(der: &[u8]) -> Option<(String, &[u8])> {
     let elements = elements(der)?;
     let id: ObjectIdentifier = Decode::from_der(elements.first()?).ok()?;
     Some((id.to_string(), elements.last()?))
 }
 
 fn values_of<'a>(sequences: Vec<&'a [u8]>, wanted: &str) -> impl Iterator<Item = &'a [u8]> {
-    sequences.into_iter().filter_map(identified).filter_map(move |(id, value)| (id == wanted).then_some(value))
+    sequences.into_iter().filter_map(oid_and_value).filter_map(move |(id, value)| (id == wanted).then_some(value))
 }
 
 fn unix_seconds(der: &[u8]) -> Option<u64> {

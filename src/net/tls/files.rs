@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use super::certificate::{Certificate, Summary, content, elements, identified};
+use super::certificate::{Certificate, Summary, content, elements, oid_and_value};
 
 /// The file size limit, many times the size of the bundle of all public authorities.
 const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -162,12 +162,12 @@ struct EncryptedKey<'a> {
 
 impl<'a> EncryptedKey<'a> {
     fn parse(der: &'a [u8]) -> Option<EncryptedKey<'a>> {
-        let parameters = |der, wanted| elements(identified(der).filter(|(id, _)| id == wanted)?.1);
+        let parameters = |der, wanted| elements(oid_and_value(der).filter(|(id, _)| id == wanted)?.1);
         let [scheme, data] = elements(der)?[..] else { return None };
         let [derivation, cipher] = parameters(scheme, PBES2)?[..] else { return None };
         let derivation = parameters(derivation, PBKDF2)?;
         let (&[salt, iterations], optional) = derivation.split_first_chunk()?;
-        let hmac = match optional.last().and_then(|der| identified(der)).as_ref().map_or(HMAC_SHA1, |(id, _)| id) {
+        let hmac = match optional.last().and_then(|der| oid_and_value(der)).as_ref().map_or(HMAC_SHA1, |(id, _)| id) {
             HMAC_SHA1 => pbkdf2::PBKDF2_HMAC_SHA1,
             HMAC_SHA256 => pbkdf2::PBKDF2_HMAC_SHA256,
             HMAC_SHA384 => pbkdf2::PBKDF2_HMAC_SHA384,
@@ -175,7 +175,7 @@ impl<'a> EncryptedKey<'a> {
             _ => return None,
         };
         let iterations = NonZeroU32::new(u32::from_der(iterations).ok().filter(|n| *n <= MAX_PBKDF2_ITERATIONS)?)?;
-        let (cipher, iv) = identified(cipher)?;
+        let (cipher, iv) = oid_and_value(cipher)?;
         Some(EncryptedKey { hmac, salt: content(salt)?, iterations, cipher, iv: content(iv)?, data: content(data)? })
     }
 

@@ -35,7 +35,7 @@ use stream::Stream;
 use verify::Verifier;
 
 /// The limit on failures logged as warnings per second. Any peer that can reach a port can cause them.
-const WARNINGS_A_SECOND: u32 = 10;
+const WARNINGS_PER_SECOND: u32 = 10;
 
 /// Whether clients have to present a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -229,7 +229,7 @@ pub fn log_failure(peer: Option<SocketAddr>, reason: impl fmt::Display) {
         recent.1
     };
     let peer = peer.map_or_else(|| "a peer".to_owned(), |peer| peer.to_string());
-    if failures <= WARNINGS_A_SECOND {
+    if failures <= WARNINGS_PER_SECOND {
         warn!("TLS with {peer} failed: {reason}");
     } else {
         debug!("TLS with {peer} failed: {reason}");

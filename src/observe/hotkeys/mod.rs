@@ -17,7 +17,7 @@ use crate::base::sys::CpuTime;
 use crate::commands::{Command, Flags, keys};
 use crate::resp::{Args, Writer};
 use crate::slots::{self, SLOTS};
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 /// A reading of the wall clock and of the process's CPU time.
 #[derive(Clone, Copy)]
@@ -47,7 +47,7 @@ pub struct HotKeys {
     stopped: Option<Times>,
     /// The key hasher. It is the same on all shards, because their results are merged by hash.
     hasher: RandomState,
-    dice: Dice,
+    rng: Rng,
     /// The total cost of all commands. `selected` covers the selected slots, and `sampled` the sampled commands among
     /// those.
     all: Cost,
@@ -64,7 +64,7 @@ impl HotKeys {
             started,
             stopped: None,
             hasher,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             all: Cost::default(),
             selected: Cost::default(),
             sampled: Cost::default(),
@@ -74,7 +74,7 @@ impl HotKeys {
     }
 
     /// Creates an empty state for another shard in the same HOTKEYS run.
-    pub fn for_another_core(&self, seed: u64) -> HotKeys {
+    pub fn for_another_shard(&self, seed: u64) -> HotKeys {
         HotKeys { stopped: self.stopped, ..HotKeys::new(self.options.clone(), self.started, self.hasher.clone(), seed) }
     }
 
@@ -104,7 +104,7 @@ impl HotKeys {
             return;
         }
         self.all = self.all.plus(cost);
-        let is_sampled = self.dice.below(self.options.sample_ratio) == 0;
+        let is_sampled = self.rng.below(self.options.sample_ratio) == 0;
         let mut selected = 0;
         for key in keys.map(|(index, _)| args.get(index)) {
             if self.options.slots.as_ref().is_none_or(|slots| slots.binary_search(&slots::slot_of(key)).is_ok()) {

@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 use hashbrown::HashMap;
 
-use crate::observe::commandlog::shortened;
+use crate::observe::commandlog::truncated;
 
 /// The maximum number of keys tracked per shard and metric. It is enough to find every key with 0.1% of the total
 /// weight.
@@ -45,7 +45,7 @@ impl Summary {
         if self.counters.len() == MAX_KEYS {
             self.drop_lighter_half();
         }
-        self.counters.insert(hash, Counter { name: shortened(key, MAX_KEY_BYTES), weight, missed });
+        self.counters.insert(hash, Counter { name: truncated(key, MAX_KEY_BYTES), weight, missed });
     }
 
     fn drop_lighter_half(&mut self) {
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_comes_late_in_small_steps_is_found_within_the_bounds() {
+    fn a_late_key_with_small_increments_is_found_within_the_error_bound() {
         let mut summary = Summary::default();
         let mut total = 0;
         for i in 1..=50_000 {

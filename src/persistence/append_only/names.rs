@@ -38,7 +38,7 @@ impl Names {
     }
 
     /// Returns the path of the marker file that exists while the first parts have no manifest yet.
-    pub fn begun(&self) -> String {
+    pub fn creation_marker(&self) -> String {
         self.temporary("begun")
     }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_own_names_are_ours() {
+    fn only_part_names_are_recognised() {
         let names = Names::new("appendonlydir", "appendonly.aof");
         for name in
             ["appendonly.aof", "appendonly.aof.1.base.rdb", "appendonly.aof.12.base.aof", "appendonly.aof.3.incr.aof"]

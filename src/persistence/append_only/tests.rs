@@ -4,8 +4,8 @@
 //! `BASALT_FILE_HISTORIES` (3000) is the number of histories; `BASALT_TEST_SEED` repeats one.
 
 use super::*;
-use crate::persistence::forgetful::Forgetful;
-use crate::types::dice::Dice;
+use crate::persistence::forgetful::SimulatedDisk;
+use crate::types::rng::Rng;
 
 const FOLDER: &str = "appendonlydir";
 const FILE: &str = "appendonly.aof";
@@ -24,10 +24,10 @@ fn base(records: usize) -> Vec<u8> {
 }
 
 struct History {
-    disk: Forgetful,
-    dice: Dice,
+    disk: SimulatedDisk,
+    rng: Rng,
     /// `None` while the node writes no append-only file.
-    files: Option<AppendOnly<Forgetful>>,
+    files: Option<AppendOnly<SimulatedDisk>>,
     /// The number of records that the node has produced.
     made: usize,
     /// The number of records that must survive.
@@ -42,15 +42,15 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> History {
-        let (disk, dice) = (Forgetful::new(seed), Dice::new(!seed));
-        History { disk, dice, files: None, made: 0, synced: 0, exists: false, has_base: false, rewrites: None }
+        let (disk, rng) = (SimulatedDisk::new(seed), Rng::new(!seed));
+        History { disk, rng, files: None, made: 0, synced: 0, exists: false, has_base: false, rewrites: None }
     }
 
     fn step(&mut self) {
-        if self.dice.below(6) == 0 {
-            self.disk.fail_after(Some(self.dice.below(30)));
+        if self.rng.below(6) == 0 {
+            self.disk.fail_after(Some(self.rng.below(30)));
         }
-        match self.dice.below(16) {
+        match self.rng.below(16) {
             0 => self.lose_power(),
             1 => self.restart(),
             2 => self.files = None,
@@ -66,10 +66,10 @@ impl History {
     /// Starts an append-only file, replacing any old one.
     fn start(&mut self) {
         // Records produced while the append-only file was off.
-        self.made += self.dice.below(3);
+        self.made += self.rng.below(3);
         (self.rewrites, self.has_base) = (None, false);
         let disk = self.disk.clone();
-        if self.dice.below(2) == 0 {
+        if self.rng.below(2) == 0 {
             self.files = AppendOnly::create(disk, FOLDER, FILE, &base(self.made), HEAD).ok();
             if self.files.is_some() {
                 self.has_base = true;
@@ -90,12 +90,12 @@ impl History {
         }
     }
 
-    fn files(&mut self) -> &mut AppendOnly<Forgetful> {
+    fn files(&mut self) -> &mut AppendOnly<SimulatedDisk> {
         self.files.as_mut().unwrap()
     }
 
     fn append(&mut self) {
-        let records: Vec<Vec<u8>> = (self.made..self.made + 1 + self.dice.below(4)).map(record).collect();
+        let records: Vec<Vec<u8>> = (self.made..self.made + 1 + self.rng.below(4)).map(record).collect();
         let pieces: Vec<&[u8]> = records.iter().map(Vec::as_slice).collect();
         match self.files().append(&pieces) {
             Ok(()) => self.made += records.len(),
@@ -104,7 +104,7 @@ impl History {
     }
 
     fn sync(&mut self) {
-        let result = if self.dice.below(2) == 0 { self.files().sync() } else { self.sync_beside() };
+        let result = if self.rng.below(2) == 0 { self.files().sync() } else { self.sync_during_append() };
         match result {
             Ok(()) => self.is_synced(),
             Err(_) => self.roll_back(),
@@ -112,7 +112,7 @@ impl History {
     }
 
     /// Syncs concurrently with a further append, which the sync does not cover.
-    fn sync_beside(&mut self) -> io::Result<()> {
+    fn sync_during_append(&mut self) -> io::Result<()> {
         let mut file = self.files().open_tail()?;
         let (len, made) = (self.files().begin_sync()?, self.made);
         let appended = self.files().append(&[&record(made)]);
@@ -132,8 +132,8 @@ impl History {
             self.files().sync().is_err() || self.files().roll_back().unwrap() == 0,
             "nothing succeeds after an error"
         );
-        if self.dice.below(3) == 0 {
-            self.disk.fail_after(Some(self.dice.below(3)));
+        if self.rng.below(3) == 0 {
+            self.disk.fail_after(Some(self.rng.below(3)));
         }
         let mut taken_back = loop {
             if let Ok(bytes) = self.files().roll_back() {
@@ -178,9 +178,9 @@ impl History {
     fn lose_power(&mut self) {
         self.files = None;
         self.disk.crash();
-        if self.dice.below(2) == 0 {
+        if self.rng.below(2) == 0 {
             // The restart also fails at a random point, and power is lost again.
-            self.disk.fail_after(Some(self.dice.below(15)));
+            self.disk.fail_after(Some(self.rng.below(15)));
             if let Ok(Some(mut files)) = AppendOnly::open(self.disk.clone(), FOLDER, FILE) {
                 let _ = files.resume();
             }
@@ -220,7 +220,7 @@ impl History {
 }
 
 /// Counts the records in all parts, and truncates the last part after its last whole record.
-fn load(disk: &Forgetful, files: &mut AppendOnly<Forgetful>) -> usize {
+fn load(disk: &SimulatedDisk, files: &mut AppendOnly<SimulatedDisk>) -> usize {
     let parts = files.parts();
     let mut records = 0;
     for (index, part) in parts.iter().enumerate() {
@@ -250,7 +250,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn whatever_a_power_loss_leaves_has_what_was_synced() {
+fn synced_records_survive_any_power_loss() {
     let seeds = match number("BASALT_TEST_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("BASALT_FILE_HISTORIES").unwrap_or(3000),
@@ -266,8 +266,8 @@ fn whatever_a_power_loss_leaves_has_what_was_synced() {
 }
 
 #[test]
-fn a_failed_append_takes_back_itself_and_a_failed_sync_what_was_not_synced() {
-    let disk = Forgetful::new(1);
+fn rollback_discards_a_failed_append_or_all_unsynced_bytes() {
+    let disk = SimulatedDisk::new(1);
     let mut files = AppendOnly::create(disk.clone(), FOLDER, FILE, &base(0), HEAD).unwrap();
     files.append(&[b"one"]).unwrap();
     disk.fail_after(Some(0));
@@ -286,8 +286,8 @@ fn a_failed_append_takes_back_itself_and_a_failed_sync_what_was_not_synced() {
 }
 
 /// A disk with the single file of Redis 6 on it.
-fn with_single_file(seed: u64) -> Forgetful {
-    let disk = Forgetful::new(seed);
+fn with_single_file(seed: u64) -> SimulatedDisk {
+    let disk = SimulatedDisk::new(seed);
     let mut file = disk.create(FILE).unwrap();
     write_all(&disk, &mut file, &[b"commands, torn"]).unwrap();
     disk.sync(&mut file).unwrap();
@@ -296,7 +296,7 @@ fn with_single_file(seed: u64) -> Forgetful {
 }
 
 #[test]
-fn the_single_file_of_redis_6_is_taken_over_whenever_that_is_cut_short() {
+fn a_redis_6_file_is_adopted_despite_interruptions() {
     for seed in 0..400 {
         let disk = with_single_file(seed);
         disk.fail_after(Some(seed as usize % 20));
@@ -320,14 +320,14 @@ fn the_single_file_of_redis_6_is_taken_over_whenever_that_is_cut_short() {
     }
 }
 
-fn put(disk: &Forgetful, name: &str, text: &str) {
+fn put(disk: &SimulatedDisk, name: &str, text: &str) {
     let mut file = disk.create(name).unwrap();
     write_all(disk, &mut file, &[text.as_bytes()]).unwrap();
 }
 
 #[test]
-fn what_is_not_ours_stays_and_history_goes() {
-    let disk = Forgetful::new(1);
+fn foreign_files_stay_and_history_files_are_removed() {
+    let disk = SimulatedDisk::new(1);
     disk.create_folder(FOLDER).unwrap();
     for name in
         ["a.2.base.rdb", "a.2.incr.aof", "old", "a.1.incr.aof", "temp-a.manifest", "a.9.base.rdb.bak", "b.1.incr.aof"]
@@ -345,7 +345,7 @@ fn what_is_not_ours_stays_and_history_goes() {
 
 #[test]
 fn files_that_do_not_fit_together_are_left_alone() {
-    let disk = Forgetful::new(1);
+    let disk = SimulatedDisk::new(1);
     disk.create_folder(FOLDER).unwrap();
     put(&disk, "appendonlydir/a.1.incr.aof", "data");
     let said = AppendOnly::open(disk.clone(), FOLDER, "a").err().expect("no manifest").to_string();

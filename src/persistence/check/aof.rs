@@ -141,7 +141,7 @@ impl Session<'_> {
     /// Reports the scan's result and truncates the file if requested.
     fn conclude(&mut self, part: &Part<'_>, file: &File, size: usize, scan: &Scan) -> io::Result<bool> {
         let Part { name, kind, .. } = part;
-        let Scan { whole_bytes, line, end, .. } = scan;
+        let Scan { valid_bytes: whole_bytes, line, end, .. } = scan;
         match (end, self.options.until_s) {
             (End::Later, Some(until_s)) => return self.cut_to_time(part, file, *whole_bytes, until_s),
             (End::Whole, Some(until_s)) => writeln!(self.out, "Truncate nothing in AOF {name} to timestamp {until_s}")?,

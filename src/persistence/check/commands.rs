@@ -20,7 +20,7 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
     /// The offset after the last complete command that is not part of an unfinished transaction.
-    pub whole_bytes: usize,
+    pub valid_bytes: usize,
     /// The line number at that offset. An argument counts as one line, whatever it contains.
     pub line: u64,
     pub end: End,
@@ -68,7 +68,7 @@ pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan 
             End::Damaged(flaw) if !scanner.is_in_argument => conversion(scanner.source.rest(flaw.at as usize)),
             End::Damaged(_) | End::Whole | End::Later => None,
         };
-        return Scan { whole_bytes, line, end, is_torn: scanner.is_torn, conversion };
+        return Scan { valid_bytes: whole_bytes, line, end, is_torn: scanner.is_torn, conversion };
     }
 }
 
@@ -234,23 +234,23 @@ mod tests {
     }
 
     #[test]
-    fn commands_and_lines_between_them_are_followed() {
+    fn commands_and_annotations_are_scanned() {
         let text = format!("#TS:5\r\n{SET}*1\r\n$5\r\nmulti\r\n{SET}#x\r\n*1\r\n$4\r\nEXEC\r\n");
-        let whole = |whole_bytes, line| Scan { whole_bytes, line, end: End::Whole, is_torn: false, conversion: None };
+        let whole = |whole_bytes, line| Scan { valid_bytes: whole_bytes, line, end: End::Whole, is_torn: false, conversion: None };
         assert_eq!(scan_text(&text, None), whole(text.len(), 23));
         assert_eq!(scan_text("", None), whole(0, 1));
     }
 
     #[test]
-    fn a_time_ends_it_in_front_of_what_is_later() {
+    fn a_timestamp_stops_the_scan_before_later_commands() {
         let text = format!("#TS:5\r\n{SET}#TS:6\r\n*1\r\n$5\r\nMULTI\r\n#TS:7\r\n{SET}*1\r\n$4\r\nEXEC\r\n");
-        let whole_bytes = |until_s| scan_text(&text, Some(until_s)).whole_bytes;
+        let whole_bytes = |until_s| scan_text(&text, Some(until_s)).valid_bytes;
         assert_eq!((whole_bytes(4), whole_bytes(5), whole_bytes(7)), (0, 7 + SET.len(), text.len()));
         assert_eq!(whole_bytes(6), 14 + SET.len(), "not within a transaction");
     }
 
     #[test]
-    fn damage_is_said_with_its_place() {
+    fn damage_is_reported_with_its_offset() {
         for (after, at, what) in [
             ("x", 0, "not with \"x\""),
             ("*1\n", 0, "expected '*' and a number, read \"*1\\n\""),
@@ -269,18 +269,18 @@ mod tests {
             let scan = scan_text(&format!("{SET}{after}"), None);
             let End::Damaged(flaw) = &scan.end else { panic!("{after:?} is not found") };
             assert!(flaw.what.contains(what), "{after:?}: {flaw:?}");
-            assert_eq!((scan.whole_bytes, flaw.at), (SET.len(), (SET.len() + at) as u64), "{after:?}: {flaw:?}");
+            assert_eq!((scan.valid_bytes, flaw.at), (SET.len(), (SET.len() + at) as u64), "{after:?}: {flaw:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_text_is_followed_or_refused(text in "(\\*[0-3]\r\n|\\$[0-5]\r\n|MULTI\r\n|EXEC\r\n|#TS:[0-9]\r\n|a|\r\n){0,30}", step in 1..20usize) {
+        fn any_text_is_scanned_or_refused(text in "(\\*[0-3]\r\n|\\$[0-5]\r\n|MULTI\r\n|EXEC\r\n|#TS:[0-9]\r\n|a|\r\n){0,30}", step in 1..20usize) {
             let scan = scan(&mut Source::of_bytes(text.as_bytes(), step), 0, Some(5));
-            prop_assert!(scan.whole_bytes <= text.len());
-            prop_assert!(scan.end != End::Whole || scan.whole_bytes == text.len());
+            prop_assert!(scan.valid_bytes <= text.len());
+            prop_assert!(scan.end != End::Whole || scan.valid_bytes == text.len());
             // The valid prefix is a valid file by itself.
-            prop_assert_eq!(scan_text(&text[..scan.whole_bytes], None).end, End::Whole);
+            prop_assert_eq!(scan_text(&text[..scan.valid_bytes], None).end, End::Whole);
         }
 
         #[test]
@@ -288,7 +288,7 @@ mod tests {
             let text = SET.repeat(8);
             let cut = cut.min(text.len());
             let scan = scan_text(&text[..cut], None);
-            prop_assert_eq!(scan.whole_bytes, cut / SET.len() * SET.len());
+            prop_assert_eq!(scan.valid_bytes, cut / SET.len() * SET.len());
             prop_assert_eq!(scan.is_torn, cut % SET.len() != 0);
         }
     }

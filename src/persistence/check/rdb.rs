@@ -32,7 +32,7 @@ impl Counts {
         }
     }
 
-    fn tell(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "[info] {} keys read", self.keys)?;
         writeln!(out, "[info] {} expires", self.expires)?;
         writeln!(out, "[info] {} already expired", self.expired)
@@ -58,7 +58,7 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
                 let sum = if is_summed { "Checksum OK" } else { "It was saved without a checksum" };
                 writeln!(out, "[offset {end_offset}] {sum}")?;
                 writeln!(out, "[offset {end_offset}] \\o/ RDB looks OK! \\o/")?;
-                counts.tell(out)?;
+                counts.print(out)?;
                 return Ok(Some(end_offset));
             }
             Ok(Some(Item::Record { record, .. })) => {
@@ -95,7 +95,7 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
     if !begins.is_empty() {
         writeln!(out, "[additional info] The item being read begins at byte {at}: {}", shown(begins))?;
     }
-    counts.tell(out)?;
+    counts.print(out)?;
     if let Some(conversion) = conversion(source.rest(0)) {
         writeln!(out, "The file cannot be read because {conversion}. {ADVICE}")?;
     } else if is_unsupported {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_file_is_told_of() {
+    fn a_valid_file_is_summarised() {
         let mut bytes = file(10);
         let len = bytes.len();
         bytes.extend_from_slice(b"*1\r\n");
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_said_with_its_place() {
+    fn damage_is_reported_with_its_offset() {
         let bytes = file(10);
         let (end, said) = check_bytes(&bytes[..bytes.len() - 20], 7);
         assert!(end.is_none() && said.contains("RDB ERROR DETECTED") && said.contains("too early"), "{said}");

@@ -102,7 +102,7 @@ fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn any_value_comes_back(bytes in any_bytes(), compress: bool) {
+    fn any_value_round_trips(bytes in any_bytes(), compress: bool) {
         let compression = if compress { Compression::Lzf } else { Compression::None };
         let value = value_of(&bytes);
         prop_assert_eq!(restore(&dump(&value, compression), LIMIT), Ok(value));
@@ -110,7 +110,7 @@ proptest! {
 }
 
 #[test]
-fn fuzz_no_payload_panics_or_yields_more_than_it_can_stand_for() {
+fn fuzz_no_payload_panics_or_expands_without_bound() {
     let iterations = std::env::var("BASALT_FUZZ_ITERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(30_000);
     let seeds = recorded();
     let mut state = 0x9e37_79b9_7f4a_7c15u64;

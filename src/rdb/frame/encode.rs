@@ -15,7 +15,7 @@ const MIN_COMPRESSED_BYTES: usize = 64;
 const MIN_GAIN: usize = 8;
 /// The number of frames stored uncompressed after compression failed to gain enough. Incompressible data is usually
 /// followed by more.
-const STORED_IN_BETWEEN: u32 = 15;
+const COMPRESSION_BACKOFF_FRAMES: u32 = 15;
 /// The largest scratch buffer that is kept between frames.
 const KEEP_BYTES: usize = 1 << 20;
 
@@ -33,12 +33,12 @@ pub struct FrameEncoder {
     table: CompressTable,
     compressed: Vec<u8>,
     /// The number of frames still to be stored without trying compression.
-    stores: u32,
+    backoff_frames: u32,
 }
 
 impl Default for FrameEncoder {
     fn default() -> FrameEncoder {
-        FrameEncoder { table: CompressTable::large(), compressed: Vec::new(), stores: 0 }
+        FrameEncoder { table: CompressTable::large(), compressed: Vec::new(), backoff_frames: 0 }
     }
 }
 
@@ -75,8 +75,8 @@ impl FrameEncoder {
         if !(MIN_COMPRESSED_BYTES..=MAX_COMPRESSED_BYTES).contains(&records.len()) {
             return None;
         }
-        if self.stores > 0 {
-            self.stores -= 1;
+        if self.backoff_frames > 0 {
+            self.backoff_frames -= 1;
             return None;
         }
         let longest = get_maximum_output_size(records.len());
@@ -85,7 +85,7 @@ impl FrameEncoder {
         }
         let len = compress_into_with_table(records, &mut self.compressed, &mut self.table).ok()?;
         if len > records.len() - records.len() / MIN_GAIN {
-            self.stores = STORED_IN_BETWEEN;
+            self.backoff_frames = COMPRESSION_BACKOFF_FRAMES;
             return None;
         }
         Some(len)

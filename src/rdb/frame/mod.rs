@@ -53,7 +53,7 @@ const PREAMBLE_BYTES: usize = 36;
 const HEADER_BYTES: usize = 42;
 /// The header offsets at which the checksum starts and ends.
 const CHECKSUM_AT: usize = 12;
-const BEHIND_CHECKSUM: usize = 20;
+const CHECKSUM_END: usize = 20;
 
 /// The upper half of each frame's mark, which distinguishes a frame from other bytes.
 pub const MARK: u32 = 0xba5a_0000;
@@ -168,7 +168,7 @@ impl FrameHeader {
 
 /// Returns the checksum over all bytes of a frame except the checksum field.
 fn frame_checksum(header: &[u8; HEADER_BYTES], payload: &[u8]) -> u64 {
-    checksum(&[&header[..CHECKSUM_AT], &header[BEHIND_CHECKSUM..], payload])
+    checksum(&[&header[..CHECKSUM_AT], &header[CHECKSUM_END..], payload])
 }
 
 fn checksum(pieces: &[&[u8]]) -> u64 {

@@ -189,7 +189,7 @@ impl FrameReader {
     }
 
     #[cfg(test)]
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn buffer_capacity(&self) -> usize {
         self.arriving.capacity()
     }
 

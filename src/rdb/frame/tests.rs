@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::rdb::reader::tests::{Known, any_known};
+use crate::rdb::reader::tests::{TestKey, any_test_key};
 use crate::rdb::{Compression, Error};
 
 const LIMIT: u64 = 1 << 20;
@@ -13,7 +13,7 @@ fn contents(db: u16, records: u64) -> Contents {
 }
 
 /// Encodes `keys` as a stream with `per_frame` keys per frame.
-fn stream_of(keys: &[Known], per_frame: usize) -> Vec<u8> {
+fn stream_of(keys: &[TestKey], per_frame: usize) -> Vec<u8> {
     let mut stream = Preamble { databases: 16, shards: 2, stream_db: 3, keys: keys.len() as u64 }.encode();
     let (mut encoder, mut totals) = (FrameEncoder::new(), Totals::default());
     for keys in keys.chunks(per_frame) {
@@ -28,7 +28,7 @@ fn stream_of(keys: &[Known], per_frame: usize) -> Vec<u8> {
 }
 
 struct Outcome {
-    keys: Vec<Known>,
+    keys: Vec<TestKey>,
     ended: bool,
     left: usize,
     result: Result<(), Error>,
@@ -47,7 +47,7 @@ fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome
                 match &item {
                     Some(FrameItem::Frame(frame)) => {
                         for record in decode_frame(frame, &mut scratch, max)? {
-                            outcome.keys.push(Known::of(frame.db().into(), &record?).unwrap());
+                            outcome.keys.push(TestKey::of(frame.db().into(), &record?).unwrap());
                         }
                     }
                     Some(FrameItem::End(_)) => outcome.ended = true,
@@ -84,20 +84,20 @@ fn noise() -> impl Iterator<Item = u8> {
 }
 
 /// Keys that compress well, and some that do not.
-fn some_keys() -> Vec<Known> {
+fn some_keys() -> Vec<TestKey> {
     let mut noise = noise();
     let mut text = |n: u8| if n % 8 < 6 { vec![n; 30] } else { noise.by_ref().take(30).collect() };
     (0..16)
         .map(&mut text)
         .enumerate()
-        .map(|(n, value)| Known::plain(0, format!("key:{n}").as_bytes(), &value))
+        .map(|(n, value)| TestKey::plain(0, format!("key:{n}").as_bytes(), &value))
         .collect()
 }
 
 proptest! {
     #[test]
-    fn what_is_sent_is_read_however_it_comes(
-        keys in prop::collection::vec(any_known(1), 0..60),
+    fn frames_round_trip_in_any_chunking(
+        keys in prop::collection::vec(any_test_key(1), 0..60),
         per_frame in 1..20usize,
         pieces in prop::collection::vec(1..400usize, 1..20),
         behind in prop::collection::vec(any::<u8>(), 0..20),
@@ -114,11 +114,11 @@ proptest! {
 }
 
 #[test]
-fn a_frame_says_what_is_in_it_and_is_compressed_if_that_gains() {
+fn a_frame_describes_its_contents_and_is_compressed_if_worthwhile() {
     let mut encoder = FrameEncoder::new();
     let run = |value: &[u8]| {
         let mut run = Vec::new();
-        Known::plain(3, b"key", value).write(&mut run, Compression::None);
+        TestKey::plain(3, b"key", value).write(&mut run, Compression::None);
         run
     };
     let noise: Vec<u8> = noise().take(1000).collect();
@@ -146,7 +146,7 @@ fn a_frame_says_what_is_in_it_and_is_compressed_if_that_gains() {
 }
 
 #[test]
-fn cut_at_any_byte_the_end_is_missed() {
+fn truncation_at_any_byte_is_detected() {
     let keys = some_keys();
     let stream = stream_of(&keys, 5);
     for len in 0..stream.len() {
@@ -174,7 +174,7 @@ fn any_change_of_a_byte_is_an_error_before_a_wrong_key() {
 }
 
 #[test]
-fn frames_lost_or_doubled_are_missed_at_the_end() {
+fn lost_or_duplicated_frames_are_detected_at_the_end() {
     let keys = some_keys();
     let (stream, frame) = (stream_of(&keys, 16), stream_of(&keys, 16).len() - PREAMBLE_BYTES - HEADER_BYTES);
     let [preamble, frame, end] =
@@ -203,7 +203,7 @@ fn sealed(change: impl FnOnce(&mut FrameHeader), payload: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn headers_that_cannot_be_are_refused_before_their_payload() {
+fn invalid_headers_are_refused_before_their_payload() {
     let record = b"\x00\x01k\x01v";
     let reason = |stream: Vec<u8>| read_whole(&stream).result.unwrap_err().reason;
     assert!(matches!(reason(sealed(|_| {}, record)), Reason::Incomplete { .. }), "sound, but not the end");
@@ -224,10 +224,10 @@ fn headers_that_cannot_be_are_refused_before_their_payload() {
 }
 
 #[test]
-fn a_claimed_length_takes_no_more_than_a_bounded_memory_before_it_comes() {
+fn a_claimed_length_reserves_bounded_memory() {
     let mut reader = FrameReader::new(u64::MAX);
     let stream = sealed(|header| (header.payload_len, header.records_len) = (1 << 60, 1 << 60), b"some");
     let mut input = &stream[..];
     while reader.next(&mut input).unwrap().is_some() {}
-    assert!(input.is_empty() && reader.room() < 1 << 20);
+    assert!(input.is_empty() && reader.buffer_capacity() < 1 << 20);
 }

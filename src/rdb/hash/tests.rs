@@ -115,7 +115,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn any_hash_comes_back(
+    fn any_hash_round_trips(
         fields in prop::collection::btree_map(prop::collection::vec(any::<u8>(), 0..80), ("[0-9]{1,3}|[a-c]{0,90}", prop::option::of(1u64..1 << 46)), 1..60),
         full: bool,
     ) {

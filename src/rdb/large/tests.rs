@@ -4,14 +4,14 @@ use super::*;
 use crate::observe::digest::{Expires, value_digest};
 use crate::rdb::Records;
 use crate::types::hash::Ttl;
-use crate::types::list::PlainEnds;
+use crate::types::list::CompressDepth;
 use crate::types::stream::{BlockLimits, NewId, Stream};
 
 const LONGEST: u64 = 1 << 20;
 const ELEMENTS: usize = 10_000;
 
 fn of_every_type() -> Vec<Object> {
-    let (mut list, mut set, mut zset) = (List::new(PlainEnds::All), Set::new(), Zset::new());
+    let (mut list, mut set, mut zset) = (List::new(CompressDepth::All), Set::new(), Zset::new());
     let (mut hash, mut stream) = (Hash::new(), Stream::new());
     for n in 0..ELEMENTS {
         let name = format!("element:{n}");
@@ -49,7 +49,7 @@ fn digest(value: &Value) -> (String, Vec<(Vec<u8>, u64)>) {
 fn one_record_in_many_pieces() {
     for object in of_every_type() {
         assert!(is_large(&object));
-        let mut writer = LargeWriter::new(b"key", &object, Some(77), Access::IdleSeconds(5), Pieces::Whole);
+        let mut writer = LargeWriter::new(b"key", &object, Some(77), Access::IdleSeconds(5), SplitMode::Whole);
         let (mut bytes, mut pieces) = (Vec::new(), 1);
         while writer.step(&mut bytes, 1000) == Piece::Open {
             pieces += 1;
@@ -65,9 +65,9 @@ fn one_record_in_many_pieces() {
 }
 
 #[test]
-fn parts_become_what_they_came_from() {
+fn parts_reassemble_to_the_original() {
     for object in of_every_type() {
-        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, Pieces::Parts);
+        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, SplitMode::Parts);
         let (mut bytes, mut pieces) = (Vec::new(), 1);
         while writer.step(&mut bytes, 5000) == Piece::Part {
             pieces += 1;
@@ -108,15 +108,15 @@ fn a_part_of_another_type_is_refused() {
     let mut objects = of_every_type();
     let set = Value::Object(Box::new(objects.remove(1)));
     let mut list = objects.remove(0);
-    assert_eq!(append(&mut list, &set, &Encodings::default()), Err(Reason::PartOfAnother));
+    assert_eq!(append(&mut list, &set, &Encodings::default()), Err(Reason::OrphanPart));
 }
 
 /// Dropping one writer must not free nodes that another writer still uses.
 #[test]
-fn what_is_written_is_frozen() {
+fn the_writer_sees_a_frozen_copy() {
     for object in of_every_type() {
         let expected = digest(&Value::Object(Box::new(object.clone())));
-        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, Pieces::Whole);
+        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, SplitMode::Whole);
         let mut bytes = Vec::new();
         assert_eq!(writer.step(&mut bytes, 100), Piece::Open);
         let mut changed = object;
@@ -139,7 +139,7 @@ fn what_is_written_is_frozen() {
 
 /// Counters, deleted entries and groups match the original, wherever the parts are split.
 #[test]
-fn parts_of_a_stream_keep_what_is_beside_its_entries() {
+fn parts_of_a_stream_keep_its_metadata() {
     let Some(Object::Stream(mut original)) = of_every_type().pop() else { panic!("a stream") };
     for n in (3..ELEMENTS as u64).step_by(7) {
         assert!(original.log_mut().delete(Id::new(1000 + n, 0)));
@@ -157,7 +157,7 @@ fn parts_of_a_stream_keep_what_is_beside_its_entries() {
     };
     let original = Object::Stream(original);
     for budget in [100, 5000, 50_000] {
-        let mut writer = LargeWriter::new(b"key", &original, None, Access::Unknown, Pieces::Parts);
+        let mut writer = LargeWriter::new(b"key", &original, None, Access::Unknown, SplitMode::Parts);
         let mut bytes = Vec::new();
         while writer.step(&mut bytes, budget) == Piece::Part {}
         let mut whole: Option<Box<Object>> = None;

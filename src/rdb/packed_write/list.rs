@@ -25,7 +25,7 @@ pub struct Written {
 }
 
 /// Returns the number of nodes that are written for `list`.
-pub fn nodes(list: &List) -> u64 {
+pub fn node_count(list: &List) -> u64 {
     if is_one_node(list) { 1 } else { list.nodes() }
 }
 

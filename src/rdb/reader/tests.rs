@@ -15,7 +15,7 @@ const LIMIT: u64 = 1 << 20;
 
 /// A key with its expected value and metadata.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Known {
+pub(crate) struct TestKey {
     db: u64,
     key: Vec<u8>,
     value: Value,
@@ -23,10 +23,10 @@ pub(crate) struct Known {
     access: Access,
 }
 
-impl Known {
-    pub(crate) fn plain(db: u64, key: &[u8], value: &[u8]) -> Known {
+impl TestKey {
+    pub(crate) fn plain(db: u64, key: &[u8], value: &[u8]) -> TestKey {
         let (key, value) = (key.to_vec(), Value::Str(Bytes::copy_from_slice(value)));
-        Known { db, key, value, expire_at_ms: None, access: Access::Unknown }
+        TestKey { db, key, value, expire_at_ms: None, access: Access::Unknown }
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>, compression: Compression) {
@@ -34,10 +34,10 @@ impl Known {
         write_record(out, &self.key, value, self.expire_at_ms, self.access, compression);
     }
 
-    pub(crate) fn of(db: u64, record: &Record<'_>) -> Result<Known, Reason> {
+    pub(crate) fn of(db: u64, record: &Record<'_>) -> Result<TestKey, Reason> {
         let value = record.decode(LIMIT, &Encodings::default())?;
         let key = record.key.to_vec();
-        Ok(Known { db, key, value, expire_at_ms: record.expire_at_ms, access: record.access })
+        Ok(TestKey { db, key, value, expire_at_ms: record.expire_at_ms, access: record.access })
     }
 }
 
@@ -52,7 +52,7 @@ fn any_text() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-pub(crate) fn any_known(dbs: u64) -> impl Strategy<Value = Known> {
+pub(crate) fn any_test_key(dbs: u64) -> impl Strategy<Value = TestKey> {
     let access = prop_oneof![
         Just(Access::Unknown),
         (0..1u64 << 40).prop_map(Access::IdleSeconds),
@@ -61,13 +61,13 @@ pub(crate) fn any_known(dbs: u64) -> impl Strategy<Value = Known> {
     (0..dbs, any_text(), any_text(), prop::option::of(0..i64::MAX as u64), access).prop_map(
         |(db, key, text, expire_at_ms, access)| {
             let value = parse_i64(&text).map_or(Value::Str(text.into()), Value::Int);
-            Known { db, key, value, expire_at_ms, access }
+            TestKey { db, key, value, expire_at_ms, access }
         },
     )
 }
 
 /// Encodes `keys` as a stream with one chunk per key.
-fn stream_of(keys: &[Known], compression: Compression, checksum: bool) -> Vec<u8> {
+fn stream_of(keys: &[TestKey], compression: Compression, checksum: bool) -> Vec<u8> {
     let mut writer = StreamWriter::new(checksum);
     let position = StreamPosition { db: 0, replication_id: "0123456789abcdef0123456789abcdef01234567", offset: 77 };
     let mut stream = writer.header(&Header {
@@ -90,7 +90,7 @@ fn stream_of(keys: &[Known], compression: Compression, checksum: bool) -> Vec<u8
 
 /// The result of reading a stream in chunks: keys, other items and the number of leftover bytes.
 struct Outcome {
-    keys: Vec<Known>,
+    keys: Vec<TestKey>,
     others: Vec<String>,
     left: usize,
     result: Result<(), Error>,
@@ -105,7 +105,7 @@ fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome
         let mut input = &stream[at..end];
         loop {
             match reader.next(&mut input) {
-                Ok(Some(Item::Record { record, .. })) => match Known::of(db, &record) {
+                Ok(Some(Item::Record { record, .. })) => match TestKey::of(db, &record) {
                     Ok(known) => outcome.keys.push(known),
                     Err(reason) => outcome.result = outcome.result.and(Err(Error { offset: 0, reason })),
                 },
@@ -118,8 +118,8 @@ fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome
                 }
             }
         }
-        assert!(reader.held.len() <= stream.len(), "more is held than has come");
-        assert!(reader.held.capacity() <= 2 * stream.len() + 64, "room for more than has come");
+        assert!(reader.buffer.len() <= stream.len(), "more is held than has come");
+        assert!(reader.buffer.capacity() <= 2 * stream.len() + 64, "room for more than has come");
         at = end - input.len();
         if reader.has_ended() {
             outcome.left = stream.len() - at;
@@ -130,7 +130,7 @@ fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome
     }
     loop {
         match reader.drain() {
-            Ok(Some(Item::Record { record, .. })) => match Known::of(db, &record) {
+            Ok(Some(Item::Record { record, .. })) => match TestKey::of(db, &record) {
                 Ok(known) => outcome.keys.push(known),
                 Err(reason) => outcome.result = outcome.result.and(Err(Error { offset: 0, reason })),
             },
@@ -155,9 +155,9 @@ fn text(bytes: &'static [u8]) -> Value {
 }
 
 /// Keys of every encoding, in three databases.
-fn some_keys() -> Vec<Known> {
+fn some_keys() -> Vec<TestKey> {
     let known =
-        |db, key: &[u8], value, expire_at_ms, access| Known { db, key: key.to_vec(), value, expire_at_ms, access };
+        |db, key: &[u8], value, expire_at_ms, access| TestKey { db, key: key.to_vec(), value, expire_at_ms, access };
     vec![
         known(0, b"key", text(b"value"), None, Access::Unknown),
         known(0, b"12345", Value::Int(-7), Some(1_700_000_000_123), Access::Unknown),
@@ -169,7 +169,7 @@ fn some_keys() -> Vec<Known> {
 }
 
 #[test]
-fn a_stream_has_the_bytes_of_redis_s() {
+fn a_stream_is_byte_identical_to_redis() {
     let keys = [some_keys().remove(0)];
     let stream = stream_of(&keys, Compression::Lzf, true);
     let expected = b"REDIS0010\xfa\x09redis-ver\x057.2.4\xfa\x0aredis-bits\xc0\x40\xfa\x05ctime\xc2\x00\xf1\x53\x65\
@@ -232,8 +232,8 @@ fn a_long_item_in_small_pieces() {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_however_it_comes(
-        keys in prop::collection::vec(any_known(3), 0..40),
+    fn streams_round_trip_in_any_chunking(
+        keys in prop::collection::vec(any_test_key(3), 0..40),
         lzf: bool,
         checksum: bool,
         pieces in prop::collection::vec(1..200usize, 1..20),
@@ -254,7 +254,7 @@ proptest! {
 }
 
 #[test]
-fn a_record_s_own_bytes_are_a_run_of_one() {
+fn raw_record_bytes_are_a_valid_batch() {
     let keys = some_keys();
     let stream = stream_of(&keys, Compression::Lzf, true);
     let mut reader = Reader::new(LIMIT, true);
@@ -267,15 +267,15 @@ fn a_record_s_own_bytes_are_a_run_of_one() {
             count += 1;
         }
     }
-    let again: Vec<Known> = crate::rdb::Records::new(&runs, LIMIT)
+    let again: Vec<TestKey> = crate::rdb::Records::new(&runs, LIMIT)
         .zip(&keys)
-        .map(|(record, known)| Known::of(known.db, &record.unwrap()).unwrap())
+        .map(|(record, known)| TestKey::of(known.db, &record.unwrap()).unwrap())
         .collect();
     assert_eq!((again, count), (keys.clone(), keys.len()));
 }
 
 #[test]
-fn cut_at_any_byte_nothing_is_wrong_and_the_end_is_missed() {
+fn truncation_at_any_byte_is_reported_as_incomplete() {
     let keys = some_keys();
     let stream = stream_of(&keys, Compression::Lzf, true);
     for len in 0..stream.len() {
@@ -300,7 +300,7 @@ fn any_change_of_a_byte_ends_in_an_error() {
 }
 
 #[test]
-fn fuzz_no_stream_panics_or_ends_well_with_wrong_keys() {
+fn fuzz_no_stream_panics_or_succeeds_with_wrong_keys() {
     let rounds = std::env::var("BASALT_FUZZ_ITERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(20_000);
     let keys = some_keys();
     let stream = stream_of(&keys, Compression::Lzf, true);
@@ -341,7 +341,7 @@ fn fuzz_no_stream_panics_or_ends_well_with_wrong_keys() {
 }
 
 #[test]
-fn every_version_ends_as_it_did_then() {
+fn every_version_has_its_own_trailer() {
     let body = b"\xfe\x00\xfd\x00\xf1\x53\x65\x00\x01a\x01b\x00\xc0\x05\xc3\x04\x04\x00a\x20\x00\xff";
     for version in 1..=12 {
         let mut stream = format!("REDIS{version:04}").into_bytes();
@@ -353,7 +353,7 @@ fn every_version_ends_as_it_did_then() {
         stream.extend_from_slice(b"*1\r\n");
         let outcome = read_whole(&stream);
         assert_eq!((outcome.result, outcome.left), (Ok(()), 4), "version {version}");
-        let expiring = Known {
+        let expiring = TestKey {
             db: 0,
             key: b"a".to_vec(),
             value: text(b"b"),
@@ -361,7 +361,7 @@ fn every_version_ends_as_it_did_then() {
             access: Access::Unknown,
         };
         let number =
-            Known { db: 0, key: b"5".to_vec(), value: text(b"aaaa"), expire_at_ms: None, access: Access::Unknown };
+            TestKey { db: 0, key: b"5".to_vec(), value: text(b"aaaa"), expire_at_ms: None, access: Access::Unknown };
         assert_eq!(outcome.keys, [expiring, number]);
     }
     for (version, reason) in [
@@ -386,7 +386,7 @@ fn error_of(body: &[u8]) -> String {
 }
 
 #[test]
-fn what_cannot_be_loaded_is_refused_by_name() {
+fn unsupported_data_is_refused_by_name() {
     for (body, message) in [
         (&b"\xfe\x00\x06\x01k\x01\x01a"[..], "RDB: at byte 12: module values are not supported (RDB type 6)"),
         (b"\x07\x01k", "RDB: at byte 10: module values are not supported (RDB type 7)"),
@@ -416,7 +416,7 @@ fn what_cannot_be_loaded_is_refused_by_name() {
 }
 
 #[test]
-fn what_has_no_use_here_is_told_and_passed_over() {
+fn unused_items_are_reported_and_skipped() {
     let code = b"#!lua name=mylib\nredis.register_function('f', function() end)";
     let mut body = b"REDIS0012\xf4\x05\x02\x01\xf5".to_vec();
     string::write_bytes(&mut body, code, Compression::Lzf);
@@ -430,7 +430,7 @@ fn what_has_no_use_here_is_told_and_passed_over() {
 }
 
 #[test]
-fn a_wrong_checksum_is_told_with_both_and_a_zero_is_none() {
+fn a_checksum_error_shows_both_values_and_zero_is_not_checked() {
     let mut stream = stream_of(&some_keys(), Compression::None, true);
     let end = stream.len() - 8;
     let computed = crc64(&stream[..end]);
@@ -451,11 +451,11 @@ fn a_wrong_checksum_is_told_with_both_and_a_zero_is_none() {
 }
 
 #[test]
-fn a_claimed_length_takes_no_memory_before_it_comes() {
+fn a_claimed_length_reserves_no_memory() {
     let mut reader = Reader::new(u64::MAX, true);
     let mut input = &b"REDIS0010\x00\x01k\x81\x7f\xff\xff\xff\xff\xff\xff\xffsome"[..];
     while reader.next(&mut input).unwrap().is_some() {}
-    assert!(reader.held.capacity() < 100 && !reader.has_ended());
+    assert!(reader.buffer.capacity() < 100 && !reader.has_ended());
     assert!(matches!(reader.finish().unwrap_err().reason, Reason::Incomplete { missing } if missing > 1 << 60));
 }
 

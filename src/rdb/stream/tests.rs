@@ -31,7 +31,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(120))]
 
     #[test]
-    fn rdb_there_and_back(ops in proptest::collection::vec(op(), 0..200)) {
+    fn streams_round_trip(ops in proptest::collection::vec(op(), 0..200)) {
         let (stream, model) = built(&ops);
         let bytes = saved(&stream, Compression::None);
         let again = loaded(&bytes).expect("what was written");
@@ -58,7 +58,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_rdb_is_refused_or_sound(
+    fn corrupt_rdb_is_refused_or_loads_a_valid_stream(
         ops in proptest::collection::vec(op(), 0..120),
         damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..4u8), 1..4),
         kind in prop::sample::select(vec![15u8, 19, 21]),

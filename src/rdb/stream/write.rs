@@ -14,7 +14,7 @@ use crate::types::stream::{Group, Id, Stream};
 pub fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression) {
     length::write(out, stream.log().blocks() as u64);
     write_blocks(out, stream, Id::MIN, usize::MAX, compression);
-    write_rest(out, stream, stream.len(), compression);
+    write_metadata(out, stream, stream.len(), compression);
 }
 
 /// Appends about `budget` bytes of blocks, starting at ID `from`, as a self-contained stream. The last part carries the
@@ -23,7 +23,7 @@ pub fn write_part(out: &mut Vec<u8>, stream: &Stream, from: Id, budget: usize, c
     let mut blocks = Vec::new();
     let next = write_blocks(&mut blocks, stream, from, budget, compression);
     let (mut count, mut entries, mut last_id) = (0, 0, from);
-    let written = stream.log().outlines_from(from);
+    let written = stream.log().block_metas_from(from);
     for block in written.take_while(|block| next.is_none_or(|next| block.first() < next)) {
         count += 1;
         entries += u64::from(block.live());
@@ -32,7 +32,7 @@ pub fn write_part(out: &mut Vec<u8>, stream: &Stream, from: Id, budget: usize, c
     length::write(out, count);
     out.extend_from_slice(&blocks);
     if next.is_none() {
-        write_rest(out, stream, entries, compression);
+        write_metadata(out, stream, entries, compression);
         return None;
     }
     length::write(out, entries);
@@ -66,7 +66,7 @@ pub fn write_blocks(
 }
 
 /// Appends the counters and groups that follow the blocks. `entries` is the entry count of those blocks.
-pub fn write_rest(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression: Compression) {
+pub fn write_metadata(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression: Compression) {
     let log = stream.log();
     length::write(out, entries);
     write_id(out, log.last_id());

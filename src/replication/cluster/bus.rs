@@ -53,7 +53,7 @@ fn template(config: &Config) -> Target {
         from: config.bind_source_addr.parse().ok(),
         keepalive: Duration::from_secs(config.tcp_keepalive.into()),
         // `Bus` enforces the limit itself, because it may change while a link is open.
-        unsent_bytes: usize::MAX,
+        max_unsent_bytes: usize::MAX,
         tls: config.cluster_tls(),
     }
 }
@@ -122,7 +122,7 @@ impl Bus {
 
     /// Closes links that have exceeded the send buffer limit or the handshake timeout.
     pub fn tend(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
-        self.links.tend(io, Instant::now());
+        self.links.check_timeouts(io, Instant::now());
         let is_stalled = |link| self.handshakes.get(&link).is_some_and(|since| since.elapsed() > HANDSHAKE_TIMEOUT);
         let over: Vec<_> = self.links().filter(|link| self.overflows(*link) || is_stalled(*link)).collect();
         over.into_iter().filter_map(|link| self.lose(io, link, Loss::Overflow)).collect()
@@ -184,7 +184,7 @@ impl Bus {
     }
 
     fn connected(&mut self, io: &mut ShardIo, link: LinkId, socket: SocketId) -> Option<Event<'static>> {
-        let Some((own, peer)) = self.links.ends(socket).and_then(|ends| ends.local.zip(ends.peer)) else {
+        let Some((own, peer)) = self.links.endpoints(socket).and_then(|ends| ends.local.zip(ends.peer)) else {
             return self.lose(io, link, Loss::Other);
         };
         self.handshakes.remove(&link);

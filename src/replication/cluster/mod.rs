@@ -31,7 +31,7 @@ use crate::runtime::Event as SocketEvent;
 use crate::shard::barrier::BarrierWork;
 use crate::shard::cluster::BusDeliveries;
 use crate::shard::control::{ClusterCommand, ClusterControl};
-use crate::shard::fanout::{Answer, written};
+use crate::shard::fanout::{Answer, build_reply};
 use crate::shard::orders::Order;
 use crate::shard::{Hold, Message, ShardIo};
 use crate::slots::{CoreEndpoint, SlotMap, SlotSet, Topology};
@@ -170,7 +170,7 @@ impl ClusterSide {
         if config.core_endpoints {
             let endpoint =
                 |core| Some(CoreEndpoint { port: config.core_port(core as u32)?, slots: slots.range_of(core) });
-            self.tell(Event::Cores((0..slots.cores()).filter_map(endpoint).collect()));
+            self.tell(Event::Cores((0..slots.shard_count()).filter_map(endpoint).collect()));
         }
     }
 
@@ -214,7 +214,7 @@ impl ClusterSide {
         let (now_ms, primary) = (self.now_ms(), self.machine.primary_address());
         let unsent_bytes = &|link| self.bus.pending_bytes(link);
         let request = Request { name, args: args.args(), viewer, has_keys, from_primary, unsent_bytes };
-        let reply = written(proto, |out| self.machine.command(&request, now_ms, out));
+        let reply = build_reply(proto, |out| self.machine.command(&request, now_ms, out));
         let awaits_disk = self.note_changes() && !from_primary;
         // A role change needs all locks and the end of the primary's stream, so such callers cannot wait for it.
         let awaits_role = !holds_locks && !from_primary && primary != self.machine.primary_address();
@@ -382,7 +382,7 @@ impl Replication {
         match control {
             ClusterControl::Command { command, answer } => cluster.command(&command, answer),
             ClusterControl::AwaitTopology(answer) => cluster.awaiting_topology.push(answer),
-            ClusterControl::TopologyTaken => cluster.unconfirmed -= 1,
+            ClusterControl::TopologyApplied => cluster.unconfirmed -= 1,
             ClusterControl::UsedSlots(slots) => cluster.on_used_slots(io, &slots),
             ClusterControl::Sleep(duration) => std::thread::sleep(duration),
             ClusterControl::Publish(publications) => {

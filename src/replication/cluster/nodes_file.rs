@@ -74,7 +74,7 @@ impl NodesFile {
         let retries = self.failure.as_ref().is_some_and(|(_, at_ms)| now_ms >= at_ms + RETRY_MS);
         if !self.is_writing && (self.is_stale || retries) {
             self.is_stale = false;
-            self.is_writing = self.writer.as_ref().is_some_and(|writer| writer.give(text()));
+            self.is_writing = self.writer.as_ref().is_some_and(|writer| writer.submit(text()));
         }
     }
 

@@ -22,47 +22,47 @@ impl Replication {
         }
         let has_moved = self.files.folder != self.config.dir;
         if has_moved {
-            self.leave_folder(io);
+            self.switch_folder(io);
         }
         if has_moved || self.files.snapshot_name != self.config.dbfilename && self.files.saving.is_none() {
             self.files.snapshot_name.clone_from(&self.config.dbfilename);
             let (snapshot, folder) = (Path::new(&self.config.dbfilename), Path::new(&self.config.appenddirname));
-            self.files.locks.retain(|lock| lock.is_of(snapshot) || lock.is_of(folder));
+            self.files.locks.retain(|lock| lock.is_for(snapshot) || lock.is_for(folder));
         }
         self.files.rewrites_only &= !self.config.appendonly;
         match (self.config.appendonly, &self.files.log) {
-            (true, None) => self.start_log(io),
+            (true, None) => self.start_aof(io),
             (false, Some(_)) if !self.files.rewrites_only => {
-                self.files.rewrite_waits = false;
-                self.end_log(io, "'appendonly' was turned off");
+                self.files.is_rewrite_scheduled = false;
+                self.stop_aof(io, "'appendonly' was turned off");
             }
             (_, Some(_)) | (false, None) => {}
         }
-        self.tell_disk_trouble(io);
-        self.follow_log(io);
-        self.save_what_waits(io);
+        self.publish_disk_errors(io);
+        self.on_aof_progress(io);
+        self.start_scheduled_save(io);
     }
 
     /// Moves persistence to the new `dir`.
-    fn leave_folder(&mut self, io: &mut ShardIo) {
+    fn switch_folder(&mut self, io: &mut ShardIo) {
         if self.files.log.is_some() {
             info!("Starting a new append-only file in {}", self.config.dir.display());
         }
-        let whole_log = self.files.log.as_ref().filter(|log| log.is_whole);
+        let whole_log = self.files.log.as_ref().filter(|log| log.has_base);
         self.files.moving = whole_log.map(|log| log.synced_number).or(self.files.moving);
         // A save or rewrite promised to a client restarts in the new folder.
         match self.files.saving.as_ref().map(|saving| saving.purpose) {
-            Some(Purpose::Rdb) => self.files.save_waits = true,
-            Some(Purpose::Base) => self.files.rewrite_waits = true,
+            Some(Purpose::Rdb) => self.files.is_save_scheduled = true,
+            Some(Purpose::Base) => self.files.is_rewrite_scheduled = true,
             Some(Purpose::Reload) | None => {}
         }
-        self.end_log(io, "'dir' was changed");
-        self.give_up_saving(io, "'dir' was changed");
+        self.stop_aof(io, "'dir' was changed");
+        self.cancel_save(io, "'dir' was changed");
         self.files.rewrite_retry = Retry::default();
         self.files.folder.clone_from(&self.config.dir);
     }
 
-    pub(super) fn end_log(&mut self, io: &mut ShardIo, reason: &str) {
+    pub(super) fn stop_aof(&mut self, io: &mut ShardIo, reason: &str) {
         self.files.rewrites_only = false;
         let rewrites = self.files.is_rewriting();
         if rewrites {
@@ -70,36 +70,36 @@ impl Replication {
         }
         // End the writer before its snapshot, or another snapshot would start.
         if let Some(log) = self.files.log.take() {
-            self.files.log_before = Some(log.end(self.primary.machine.stream()));
+            self.files.previous_aof_thread = Some(log.end(self.primary.machine.stream()));
         }
         if !self.config.appendonly {
-            self.primary.machine.file_is_gone();
-            self.act(io);
+            self.primary.machine.on_aof_disabled();
+            self.run_primary_actions(io);
         }
         if rewrites {
-            self.give_up_saving(io, reason);
+            self.cancel_save(io, reason);
         }
         self.hold_for_disk(io);
     }
 
-    pub(super) fn start_log(&mut self, io: &mut ShardIo) {
+    pub(super) fn start_aof(&mut self, io: &mut ShardIo) {
         if let Err(error) = self.files.lock(Path::new(&self.config.appenddirname)) {
             return warn!("The append-only file cannot be started: {error}");
         }
         let offset = self.primary.machine.stream().offset();
         let signal = self.files.signal(io);
-        let start = |signal| AofWriter::start(self.files.log_before.take(), signal, None, names(&self.config), offset);
+        let start = |signal| AofWriter::start(self.files.previous_aof_thread.take(), signal, None, names(&self.config), offset);
         match signal.and_then(start) {
             Ok(log) => self.files.log = Some(log),
             Err(error) => warn!("The append-only file cannot be started: {error}"),
         }
-        self.tell_disk_trouble(io);
+        self.publish_disk_errors(io);
     }
 
     /// Suspends persistence because another node's data replaces the data set, so the file cannot be continued.
     pub(in crate::replication) fn data_replaced(&mut self, io: &mut ShardIo) {
         if self.files.saving.is_some() {
-            self.give_up_saving(io, "the master's data set is replacing this node's");
+            self.cancel_save(io, "the master's data set is replacing this node's");
         }
         if let Some(log) = &mut self.files.log {
             // If the synchronisation fails, the file is the only copy of the old data.
@@ -108,15 +108,15 @@ impl Replication {
             }
             log.suspend();
         }
-        self.follow_log(io);
+        self.on_aof_progress(io);
     }
 
     /// Submits the due work to the AOF writer and releases anything that waits for it.
-    pub fn pump_log(&mut self, io: &mut ShardIo) {
+    pub fn pump_aof(&mut self, io: &mut ShardIo) {
         let ends = self.files.when_saved.is_some();
         let closes = ends && self.has_last_writes();
         let (saves, awaits_data) = (self.files.saving.is_some(), self.awaits_data());
-        if self.files.moving.is_some() && (awaits_data || self.files.log.as_ref().is_none_or(|log| log.is_whole)) {
+        if self.files.moving.is_some() && (awaits_data || self.files.log.as_ref().is_none_or(|log| log.has_base)) {
             self.files.moving = None;
         }
         self.answer_log_waits(io);
@@ -131,12 +131,12 @@ impl Replication {
                 };
                 let note_s = self.config.aof_timestamp_enabled.then(|| clock::unix_ms() / 1000);
                 log.pump(stream, policy, self.primary.machine.has_replicas(), note_s);
-                if closes && log.is_at_rest(stream) {
+                if closes && log.is_idle(stream) {
                     log.close();
                 }
                 // The file is useless without its first base, but a replica that awaits new data need not wait for one.
-                let is_whole = log.is_whole || awaits_data;
-                (is_whole || log.failed.is_some()) && log.is_at_rest(stream)
+                let is_whole = log.has_base || awaits_data;
+                (is_whole || log.failed.is_some()) && log.is_idle(stream)
             }
             None => true,
         };
@@ -157,16 +157,16 @@ impl Replication {
     }
 
     /// Reacts to progress or replacement of the file: updates what the stream must keep, and releases waiting replies.
-    pub(super) fn follow_log(&mut self, io: &mut ShardIo) {
+    pub(super) fn on_aof_progress(&mut self, io: &mut ShardIo) {
         let log = self.files.log.as_ref();
-        self.primary.machine.saved_to(log.and_then(AofWriter::needs), log.is_some_and(|log| log.is_whole));
+        self.primary.machine.saved_to(log.and_then(AofWriter::needed_offset), log.is_some_and(|log| log.has_base));
         self.release_replies(io);
     }
 
     /// Reports to the shards which batches are on disk. Replicas do this too, because their first write after a
     /// promotion must also wait.
     fn release_replies(&self, io: &mut ShardIo) {
-        let synced = self.files.log.as_ref().filter(|log| log.is_whole).map(|log| log.synced_number);
+        let synced = self.files.log.as_ref().filter(|log| log.has_base).map(|log| log.synced_number);
         let below = synced.or(self.files.moving).filter(|_| self.config.syncs_always()).unwrap_or(u64::MAX);
         for shard in self.shared.set_on_disk(below, io.shards()) {
             io.post(shard, Message::order(Order::MoreIsOnDisk));
@@ -180,22 +180,22 @@ impl Replication {
         }
         self.on_emptying(io);
         self.on_snapshot_file(io);
-        let done = self.files.log.as_mut().map(AofWriter::done).unwrap_or_default();
+        let done = self.files.log.as_mut().map(AofWriter::completions).unwrap_or_default();
         for done in done {
             self.observe_latency(io, done.event, done.took);
             let Some(log) = &mut self.files.log else { return };
-            let is_of_base = log.is_of_base(&done);
+            let is_of_base = log.is_for_current_base(&done);
             let had_failed = log.failed.is_some();
-            let more = log.take(&done);
+            let more = log.on_completion(&done);
             let has_failed = log.failed.is_some();
             match done.result {
                 Ok(Outcome::BaseAt(place)) if is_of_base => {
                     self.open_snapshot_file(io, Some(place));
                 }
                 Ok(Outcome::BaseFinished) if is_of_base => {
-                    log.is_whole = true;
+                    log.has_base = true;
                     info!("Background AOF rewrite finished successfully");
-                    self.saving_over(io, Ok(()));
+                    self.finish_save(io, Ok(()));
                 }
                 Ok(_) => {}
                 Err(error) if is_of_base => self.saving_failed(io, &error),
@@ -209,27 +209,27 @@ impl Replication {
                 if had_failed {
                     info!("AOF write error looks solved. The instance can write again.");
                 }
-                self.tell_disk_trouble(io);
+                self.publish_disk_errors(io);
             }
             if more {
-                self.follow_log(io);
+                self.on_aof_progress(io);
             }
         }
-        self.pump_log(io);
+        self.pump_aof(io);
     }
 
     /// Pauses writers, and the stream from this node's primary, while the disk lags too far.
     pub(super) fn hold_for_disk(&mut self, io: &mut ShardIo) {
-        let is_late = self.files.log.as_ref().is_some_and(|log| log.is_late(self.primary.machine.stream()));
-        self.files.is_late = is_late;
+        let is_late = self.files.log.as_ref().is_some_and(|log| log.is_lagging(self.primary.machine.stream()));
+        self.files.is_disk_lagging = is_late;
         let was_late = self.shared.sequencer.hold(is_late);
         if is_late && !was_late {
-            self.files.figures.delayed_syncs += 1;
+            self.files.stats.delayed_syncs += 1;
             warn!(
                 "Asynchronous AOF fsync is taking too long (disk is busy?). Writing clients are paused until it completes."
             );
         } else if was_late && !is_late {
-            self.order_all(io, || Order::LookAgain);
+            self.order_all(io, || Order::Wake);
             self.catch_up(io);
         }
     }

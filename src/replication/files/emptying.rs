@@ -21,7 +21,7 @@ use crate::snapshot::SnapshotHeader;
 use crate::snapshot::assembly::flushed_rdb;
 
 /// Empty snapshots that are being written.
-pub(super) struct Emptying {
+pub(super) struct EmptySnapshots {
     writer: Worker<(Destination, Vec<u8>), io::Result<u64>>,
     /// In the order of the writer's jobs; at most one per client.
     flushes: VecDeque<Flush>,
@@ -47,7 +47,7 @@ impl Replication {
     /// Abandons any snapshot that may contain the flushed keys. With save points, answers once `dump.rdb` is empty.
     pub fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
         if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
-            self.give_up_saving(io, "all databases were emptied");
+            self.cancel_save(io, "all databases were emptied");
         }
         if self.is_restoring() || self.config.save.0.is_empty() {
             return answer.send(io, Ok(()));
@@ -55,11 +55,11 @@ impl Replication {
         let flush = Flush { changes, began: Instant::now(), answer };
         match self.begin_emptying(io) {
             Ok(emptying) => emptying.flushes.push_back(flush),
-            Err(error) => self.emptied(io, flush, Err(error)),
+            Err(error) => self.finish_flush(io, flush, Err(error)),
         }
     }
 
-    fn begin_emptying(&mut self, io: &mut ShardIo) -> io::Result<&mut Emptying> {
+    fn begin_emptying(&mut self, io: &mut ShardIo) -> io::Result<&mut EmptySnapshots> {
         let destination = self.snapshot_destination()?;
         let header = SnapshotHeader {
             unix_s: clock::unix_ms() / 1000,
@@ -71,10 +71,10 @@ impl Replication {
             Some(emptying) => emptying,
             None => {
                 let writer = Worker::start("emptying", None, self.files.signal(io)?, write)?;
-                Emptying { writer, flushes: VecDeque::new() }
+                EmptySnapshots { writer, flushes: VecDeque::new() }
             }
         };
-        emptying.writer.give((destination, flushed_rdb(&header, self.config.rdbchecksum)));
+        emptying.writer.submit((destination, flushed_rdb(&header, self.config.rdbchecksum)));
         Ok(self.files.emptying.insert(emptying))
     }
 
@@ -83,13 +83,13 @@ impl Replication {
         let Some(mut emptying) = self.files.emptying.take() else { return };
         for result in emptying.writer.done() {
             if let Some(flush) = emptying.flushes.pop_front() {
-                self.emptied(io, flush, result);
+                self.finish_flush(io, flush, result);
             }
         }
         self.files.emptying = Some(emptying).filter(|emptying| !emptying.flushes.is_empty());
     }
 
-    fn emptied(&mut self, io: &mut ShardIo, flush: Flush, result: io::Result<u64>) {
+    fn finish_flush(&mut self, io: &mut ShardIo, flush: Flush, result: io::Result<u64>) {
         let name = self.config.dbfilename.display();
         let reply = match &result {
             Ok(bytes) => {

@@ -20,7 +20,7 @@ use crate::types::byte_text;
 
 /// The files found at start-up.
 #[derive(Default)]
-pub struct Found {
+pub struct StartupFiles {
     /// The files to load, in order.
     pub(super) parts: VecDeque<Part>,
     /// The append-only file that the parts belong to, or a newly created one.
@@ -29,7 +29,7 @@ pub struct Found {
     pub(super) locks: Vec<Lock>,
 }
 
-impl Found {
+impl StartupFiles {
     pub fn has_data(&self) -> bool {
         !self.parts.is_empty()
     }
@@ -43,8 +43,8 @@ impl Found {
 
 /// Finds and locks the node's files in its working directory. `id` is the initial replication ID. The error is a
 /// message for the operator.
-pub fn find(config: &Config, id: &str) -> Result<Found, String> {
-    let mut found = Found::default();
+pub fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
+    let mut found = StartupFiles::default();
     let snapshot = Path::new(&config.dbfilename);
     if config.appendonly {
         found.locks.push(Lock::take(Path::new(&config.appenddirname)).map_err(|error| error.to_string())?);

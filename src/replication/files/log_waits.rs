@@ -21,7 +21,7 @@ impl Replication {
     /// Answers when the batches below `number` are on disk, or at once if no append-only file is in effect.
     pub fn sync_log(&mut self, io: &mut ShardIo, number: u64, answer: Answer<Saved>) {
         self.files.log_waits.push(LogWait { number, offset: None, answer });
-        self.pump_log(io);
+        self.pump_aof(io);
     }
 
     pub(super) fn answer_log_waits(&mut self, io: &mut ShardIo) {
@@ -29,7 +29,7 @@ impl Replication {
             return;
         }
         let (stream, is_replica) = (self.primary.machine.stream(), self.target().is_some());
-        let log = self.files.log.as_ref().filter(|log| log.is_whole);
+        let log = self.files.log.as_ref().filter(|log| log.has_base);
         if log.is_some_and(|log| log.failed.is_some()) {
             return self.fail_log_waits(io);
         }
@@ -37,7 +37,7 @@ impl Replication {
             if is_replica || stream.next_number() >= wait.number {
                 wait.offset.get_or_insert(stream.offset());
             }
-            log.is_none_or(|log| wait.offset.is_some_and(|offset| log.needs() >= Some(offset)))
+            log.is_none_or(|log| wait.offset.is_some_and(|offset| log.needed_offset() >= Some(offset)))
         };
         self.files.log_waits.extract_if(.., is_over).for_each(|wait| wait.answer.send(io, Ok(())));
     }

@@ -28,7 +28,7 @@ use super::Replication;
 use crate::base::clock;
 use crate::commands::Error;
 use crate::config::Config;
-use crate::observe::persistence::{Figures, LogFigures};
+use crate::observe::persistence::{PersistenceStatus, AofStatus};
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::aof_threads::Names;
 use crate::persistence::schedule::{self, Retry};
@@ -42,8 +42,8 @@ use crate::shard::orders::Order;
 use crate::shard::refusals::DiskTrouble;
 use crate::shard::{Hold, Message, ShardIo, Shared};
 use crate::types::byte_text;
-use emptying::Emptying;
-pub use find::{Found, find};
+use emptying::EmptySnapshots;
+pub use find::{StartupFiles, find};
 use log_waits::LogWait;
 use restore::Restore;
 pub(super) use saving::Failure;
@@ -77,7 +77,7 @@ pub struct Files {
     /// Raised by the file threads when they make progress.
     signal: Option<Arc<Signal>>,
     saving: Option<Saving>,
-    emptying: Option<Emptying>,
+    emptying: Option<EmptySnapshots>,
     destinations: Destinations,
     /// A full sync has replaced the data set since `dump.rdb` was written.
     snapshot_is_stale: bool,
@@ -89,10 +89,10 @@ pub struct Files {
     /// `appendonly` is off, and `log` exists only for one BGREWRITEAOF.
     rewrites_only: bool,
     /// The disk lags too far to accept more writes.
-    pub(super) is_late: bool,
+    pub(super) is_disk_lagging: bool,
     /// Previous writer threads that may still be running. Their successors join them before writing the same files.
-    log_before: Option<JoinHandle<()>>,
-    saving_before: Option<JoinHandle<()>>,
+    previous_aof_thread: Option<JoinHandle<()>>,
+    previous_save_thread: Option<JoinHandle<()>>,
     restore: Option<Box<Restore>>,
     /// Locks that keep other nodes from writing the files, and the folder that they are in.
     locks: Vec<Lock>,
@@ -100,13 +100,13 @@ pub struct Files {
     /// `dbfilename` when locks of other names were last released.
     snapshot_name: OsString,
     /// Whether a save or a rewrite is scheduled to start as soon as possible.
-    save_waits: bool,
-    rewrite_waits: bool,
+    is_save_scheduled: bool,
+    is_rewrite_scheduled: bool,
     save_retry: Retry,
     rewrite_retry: Retry,
     /// Runs once all writes are in the files.
-    when_saved: Option<super::control::Then>,
-    figures: Figures,
+    when_saved: Option<super::control::Continuation>,
+    stats: PersistenceStatus,
 }
 
 impl Files {
@@ -122,14 +122,14 @@ impl Files {
 
     /// Locks a file or folder against other processes, unless it is already locked.
     fn lock(&mut self, path: &Path) -> Result<(), persistence::Error> {
-        if !self.locks.iter().any(|lock| lock.is_of(path)) {
+        if !self.locks.iter().any(|lock| lock.is_for(path)) {
             self.locks.push(Lock::take(path)?);
         }
         Ok(())
     }
 
     /// Whether snapshot `id` is being saved to a file.
-    pub fn saves(&self, id: u64) -> bool {
+    pub fn is_saving_snapshot(&self, id: u64) -> bool {
         self.saving.as_ref().is_some_and(|saving| saving.id == id)
     }
 
@@ -168,29 +168,29 @@ impl Files {
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset_figures(&mut self) {
-        self.figures = Figures { saves: 0, rewrites: 0, rewrite_failures: 0, delayed_syncs: 0, ..self.figures.clone() };
+    pub fn reset_stats(&mut self) {
+        self.stats = PersistenceStatus { saves: 0, rewrites: 0, rewrite_failures: 0, delayed_syncs: 0, ..self.stats.clone() };
     }
 
     /// For INFO.
-    pub fn figures(&self, stream: &crate::journal::stream::Stream) -> Figures {
+    pub fn stats(&self, stream: &crate::journal::stream::Stream) -> PersistenceStatus {
         let seconds_of = |purpose| {
             let saving = self.saving.as_ref().filter(|saving| saving.purpose == purpose);
             saving.map(|saving| saving.began.elapsed().as_secs())
         };
-        Figures {
+        PersistenceStatus {
             saving_s: seconds_of(Purpose::Rdb),
             rewriting_s: seconds_of(Purpose::Base),
-            rewrite_is_scheduled: self.rewrite_waits
-                || (!self.is_rewriting() && self.log.as_ref().is_some_and(|log| !log.is_whole)),
-            log: self.log.as_ref().filter(|_| !self.rewrites_only).map(|log| LogFigures {
-                is_well: log.failed.is_none(),
+            rewrite_is_scheduled: self.is_rewrite_scheduled
+                || (!self.is_rewriting() && self.log.as_ref().is_some_and(|log| !log.has_base)),
+            log: self.log.as_ref().filter(|_| !self.rewrites_only).map(|log| AofStatus {
+                last_write_ok: log.failed.is_none(),
                 bytes: log.size,
                 base_bytes: log.base_size,
-                waiting_bytes: log.behind(stream),
+                waiting_bytes: log.unsynced_bytes(stream),
                 is_syncing: log.is_syncing(),
             }),
-            ..self.figures.clone()
+            ..self.stats.clone()
         }
     }
 }
@@ -210,14 +210,14 @@ impl Replication {
 
     /// Handles BGSAVE and BGREWRITEAOF, which are answered once started or scheduled.
     pub fn on_save(&mut self, io: &mut ShardIo, order: SaveOrder, answer: Answer<Result<&'static str, Error>>) {
-        self.give_way(io);
+        self.preempt_automatic_save(io);
         let may_begin = self.may_save();
         let reply = match (order, &self.files.saving) {
             (SaveOrder::Save { .. }, Some(saving)) if saving.purpose == Purpose::Rdb => Err(SAVING),
             (SaveOrder::Rewrite, Some(saving)) if saving.purpose == Purpose::Base => Err(REWRITING),
             (SaveOrder::Save { schedules: false }, _) if !may_begin => Err(BUSY),
             (SaveOrder::Save { .. }, _) if !may_begin => {
-                self.files.save_waits = true;
+                self.files.is_save_scheduled = true;
                 Ok("Background saving scheduled")
             }
             (SaveOrder::Save { .. }, _) => {
@@ -225,7 +225,7 @@ impl Replication {
                 Ok("Background saving started")
             }
             (SaveOrder::Rewrite, _) if !may_begin => {
-                self.files.rewrite_waits = true;
+                self.files.is_rewrite_scheduled = true;
                 Ok("Background append only file rewriting scheduled")
             }
             (SaveOrder::Rewrite, _) => {
@@ -237,7 +237,7 @@ impl Replication {
 
     /// Handles SAVE, or DEBUG RELOAD if `reloads` is set. Answers on completion.
     pub fn save_now(&mut self, io: &mut ShardIo, reloads: bool, answer: Answer<Saved>) {
-        self.give_way(io);
+        self.preempt_automatic_save(io);
         if !self.may_save() {
             return answer.send(io, Err(SAVING));
         }
@@ -250,7 +250,7 @@ impl Replication {
         // Pause writes, because any made between the snapshot and its loading would be lost.
         let then = move |replication: &mut Replication, io: &mut ShardIo, _| {
             let begin = move |replication: &mut Replication, io: &mut ShardIo| {
-                replication.give_way(io);
+                replication.preempt_automatic_save(io);
                 if replication.may_save() {
                     return replication.begin_saving(io, Purpose::Reload, Some(answer));
                 }
@@ -269,9 +269,9 @@ impl Replication {
     }
 
     /// Abandons a snapshot that the node started on its own, so that it does not block a client's request.
-    fn give_way(&mut self, io: &mut ShardIo) {
-        if self.files.saving.as_ref().is_some_and(|saving| saving.gives_way) && self.ending.is_none() {
-            self.give_up_saving(io, "a client requested a save");
+    fn preempt_automatic_save(&mut self, io: &mut ShardIo) {
+        if self.files.saving.as_ref().is_some_and(|saving| saving.is_preemptible) && self.shutdown.is_none() {
+            self.cancel_save(io, "a client requested a save");
         }
     }
 
@@ -283,9 +283,9 @@ impl Replication {
     }
 
     fn begin_rewriting(&mut self, io: &mut ShardIo) -> Result<(), Error> {
-        self.files.rewrite_waits = false;
+        self.files.is_rewrite_scheduled = false;
         if self.files.log.is_none() {
-            self.start_log(io);
+            self.start_aof(io);
             self.files.log.as_ref().ok_or(NO_REWRITE)?;
             self.files.rewrites_only = !self.config.appendonly;
         }
@@ -294,42 +294,42 @@ impl Replication {
     }
 
     /// Starts a scheduled rewrite or save, if possible.
-    pub fn save_what_waits(&mut self, io: &mut ShardIo) {
+    pub fn start_scheduled_save(&mut self, io: &mut ShardIo) {
         if !self.may_save() {
             return;
         }
         let awaits_data = self.awaits_data();
         let files = &mut self.files;
-        let begins_log = files.log.as_ref().is_some_and(|log| !log.is_whole)
+        let begins_log = files.log.as_ref().is_some_and(|log| !log.has_base)
             && !awaits_data
             && files.rewrite_retry.is_allowed(clock::unix_ms() / 1000);
-        if begins_log || std::mem::take(&mut files.rewrite_waits) {
+        if begins_log || std::mem::take(&mut files.is_rewrite_scheduled) {
             // No client waits for the error, and it has been logged.
             let _ = self.begin_rewriting(io);
-        } else if std::mem::take(&mut files.save_waits) {
+        } else if std::mem::take(&mut files.is_save_scheduled) {
             self.begin_saving(io, Purpose::Rdb, None);
         }
     }
 
     /// Runs the periodic persistence work, ten times per second.
     pub fn tend_files(&mut self, io: &mut ShardIo) {
-        if self.lacks_data() && self.ending.as_ref().is_some_and(|ending| ending.saves) {
+        if self.lacks_data() && self.shutdown.as_ref().is_some_and(|ending| ending.saves) {
             // A full synchronisation began while the final snapshot waited for its turn.
-            self.saved_last(io, &Ok(()));
+            self.on_final_snapshot(io, &Ok(()));
         }
         self.hold_for_disk(io);
         if let Some(restore) = &mut self.files.restore {
             restore.log_progress();
         }
-        let may_schedule = self.ending.is_none() && !self.lacks_data();
+        let may_schedule = self.shutdown.is_none() && !self.lacks_data();
         if may_schedule && self.may_save() {
             self.schedule_saves();
         }
-        self.save_what_waits(io);
+        self.start_scheduled_save(io);
         if may_schedule && self.may_save() {
             self.renew_snapshot(io);
         }
-        self.pump_log(io);
+        self.pump_aof(io);
     }
 
     fn schedule_saves(&mut self) {
@@ -339,26 +339,26 @@ impl Replication {
             && let Some(point) = schedule::due_save_point(&self.config.save.0, unsaved_changes(&self.shared), age_s)
         {
             info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-            self.files.save_waits = true;
+            self.files.is_save_scheduled = true;
         }
         if self.files.rewrite_retry.is_allowed(now_s)
-            && let Some(log) = self.files.log.as_ref().filter(|log| log.is_whole)
+            && let Some(log) = self.files.log.as_ref().filter(|log| log.has_base)
             && let Some(growth) = schedule::due_rewrite(&self.config, log.size, log.base_size)
         {
             info!("Starting automatic rewriting of AOF on {growth}% growth");
-            self.files.rewrite_waits = true;
+            self.files.is_rewrite_scheduled = true;
         }
     }
 
     /// Saves even though no save point is due. This is needed after a full sync, which counts as no change, and after a
     /// failed save, which blocks the writes that would make a point due.
     fn renew_snapshot(&mut self, io: &mut ShardIo) {
-        let has_failed = self.files.figures.last_save.is_some_and(|(is_well, _)| !is_well);
+        let has_failed = self.files.stats.last_save.is_some_and(|(is_well, _)| !is_well);
         let is_needed = self.files.snapshot_is_stale || has_failed && !self.config.save.0.is_empty();
         if is_needed && self.files.save_retry.is_allowed(clock::unix_ms() / 1000) {
             self.begin_saving(io, Purpose::Rdb, None);
             if let Some(saving) = &mut self.files.saving {
-                saving.gives_way = true;
+                saving.is_preemptible = true;
             }
         }
     }
@@ -391,59 +391,59 @@ impl Replication {
 
     // Shutdown
 
-    pub(super) fn has_log(&self) -> bool {
+    pub(super) fn has_aof(&self) -> bool {
         self.files.log.is_some() && !self.files.rewrites_only
     }
 
     /// Schedules the final snapshot, which the next [`Self::start_scheduled_save`] starts.
-    pub(super) fn save_at_end(&mut self, io: &mut ShardIo) {
+    pub(super) fn save_at_shutdown(&mut self, io: &mut ShardIo) {
         if self.lacks_data() {
-            return self.flush_at_end(io); // there is nothing new
+            return self.flush_at_shutdown(io); // there is nothing new
         }
         if self.files.saving.is_some() {
-            self.give_up_saving(io, "the node is shutting down and will save again");
+            self.cancel_save(io, "the node is shutting down and will save again");
         }
-        if let Some(ending) = &mut self.ending {
+        if let Some(ending) = &mut self.shutdown {
             ending.saves = true;
         }
-        self.files.save_waits = true;
+        self.files.is_save_scheduled = true;
     }
 
     /// Exits once the append-only file has all writes. A failing disk does not delay the exit, which would otherwise
     /// never happen.
-    pub(super) fn flush_at_end(&mut self, io: &mut ShardIo) {
+    pub(super) fn flush_at_shutdown(&mut self, io: &mut ShardIo) {
         self.files.when_saved = Some(Box::new(|replication, io| replication.end_process(io)));
-        if self.files.log.as_ref().is_some_and(|log| !log.is_whole) {
+        if self.files.log.as_ref().is_some_and(|log| !log.has_base) {
             self.files.rewrite_retry = Retry::default();
-            self.save_what_waits(io);
+            self.start_scheduled_save(io);
         }
-        self.pump_log(io);
+        self.pump_aof(io);
     }
 
     /// Abandons any save at exit and waits briefly for its thread to remove the file. A hanging disk does not block the
     /// exit.
     pub(super) fn remove_unfinished(&mut self, io: &mut ShardIo) {
-        const PATIENCE: Duration = Duration::from_millis(100);
-        (self.files.save_waits, self.files.rewrite_waits) = (false, false);
-        if let Some(ending) = &mut self.ending {
+        const MAX_WAIT: Duration = Duration::from_millis(100);
+        (self.files.is_save_scheduled, self.files.is_rewrite_scheduled) = (false, false);
+        if let Some(ending) = &mut self.shutdown {
             ending.saves = false;
         }
-        self.give_up_saving(io, "the node is shutting down");
+        self.cancel_save(io, "the node is shutting down");
         let began = Instant::now();
-        let threads = || self.files.saving_before.iter().chain(&self.files.log_before);
-        while !threads().all(JoinHandle::is_finished) && began.elapsed() < PATIENCE {
+        let threads = || self.files.previous_save_thread.iter().chain(&self.files.previous_aof_thread);
+        while !threads().all(JoinHandle::is_finished) && began.elapsed() < MAX_WAIT {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
     /// Cancels an exit that waits for the files. Returns whether there was one.
-    pub(super) fn forget_end(&mut self) -> bool {
+    pub(super) fn cancel_exit_wait(&mut self) -> bool {
         self.files.when_saved.take().is_some()
     }
 
     /// Whether there is an append-only file that needs no snapshot to be complete.
-    pub(super) fn has_whole_log(&self) -> bool {
-        self.files.log.as_ref().is_some_and(|log| log.is_whole)
+    pub(super) fn has_complete_aof(&self) -> bool {
+        self.files.log.as_ref().is_some_and(|log| log.has_base)
     }
 
     /// Reports a sample to the latency monitor if it reaches the threshold.
@@ -455,12 +455,12 @@ impl Replication {
     }
 
     /// Publishes to the shards whether a disk error blocks client writes.
-    fn tell_disk_trouble(&mut self, io: &mut ShardIo) {
+    fn publish_disk_errors(&mut self, io: &mut ShardIo) {
         let files = &self.files;
         let has_points = !self.config.save.0.is_empty() && self.config.stop_writes_on_bgsave_error;
         let trouble = if files.log.as_ref().is_some_and(|log| log.failed.is_some()) {
             DiskTrouble::AppendOnly as u8
-        } else if has_points && files.figures.last_save.is_some_and(|(is_well, _)| !is_well) {
+        } else if has_points && files.stats.last_save.is_some_and(|(is_well, _)| !is_well) {
             DiskTrouble::Snapshot as u8
         } else {
             0

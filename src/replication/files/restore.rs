@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
-use super::find::{Found, head};
+use super::find::{StartupFiles, head};
 use super::{Replication, Saved, names};
 use crate::base::random::random_hex;
 use crate::observe::daemon::Supervisor;
@@ -30,7 +30,7 @@ use crate::observe::replication::LoadingStatus;
 use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, side_files};
 use crate::rdb::{self, Reason};
 use crate::replication::primary::Event as PrimaryEvent;
-use crate::replication::replica::load::{LoadError, Loader, Placed};
+use crate::replication::replica::load::{LoadError, Loader, SnapshotPosition};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::fanout::Answer;
 use crate::shard::limits::MAX_STRING_BYTES;
@@ -69,7 +69,7 @@ pub(super) struct Restore {
     keys: u64,
     started_ms: u64,
     /// The files record the data's position in a replication stream.
-    is_placed: bool,
+    has_position: bool,
     /// The offset at which to truncate the last part's torn tail.
     torn_at: Option<u64>,
     /// The number of failed commands that the configuration allowed to skip.
@@ -98,17 +98,17 @@ impl Restore {
     }
 
     fn unreadable(&self, error: &io::Error) -> ! {
-        give_up(&format!("Fatal error: {} cannot be read: {error}", self.place()))
+        exit_with_error(&format!("Fatal error: {} cannot be read: {error}", self.display_path()))
     }
 
     /// The file that is being read, for messages.
-    fn place(&self) -> String {
+    fn display_path(&self) -> String {
         self.part.path.display().to_string()
     }
 }
 
 /// Exits the process because the data cannot be loaded.
-fn give_up(message: &str) -> ! {
+fn exit_with_error(message: &str) -> ! {
     error!("{message}");
     eprintln!("{message}");
     std::process::exit(1);
@@ -116,7 +116,7 @@ fn give_up(message: &str) -> ! {
 
 impl Replication {
     /// Starts from the files found: loads their data, or resumes an empty append-only file.
-    pub(in crate::replication) fn begin_with(&mut self, io: &mut ShardIo, mut found: Found) {
+    pub(in crate::replication) fn start_from_files(&mut self, io: &mut ShardIo, mut found: StartupFiles) {
         self.files.folder.clone_from(&self.config.dir);
         if found.has_data() {
             if let Some(age) = found.age() {
@@ -128,7 +128,7 @@ impl Replication {
         }
         self.files.locks = std::mem::take(&mut found.locks);
         if let Some(files) = found.files {
-            self.go_on_with(io, files);
+            self.resume_aof(io, files);
         } else {
             self.configure_files(io);
         }
@@ -137,12 +137,12 @@ impl Replication {
     /// Loads the snapshot that DEBUG RELOAD has just saved.
     pub(super) fn reload(&mut self, io: &mut ShardIo, path: PathBuf, answer: Answer<Saved>) {
         let len = std::fs::metadata(&path).map_or(0, |file| file.len());
-        let found = Found { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..Found::default() };
+        let found = StartupFiles { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..StartupFiles::default() };
         self.restore(io, found, Some(answer));
     }
 
-    fn restore(&mut self, io: &mut ShardIo, found: Found, reloads: Option<Answer<Saved>>) {
-        let Found { mut parts, files, locks } = found;
+    fn restore(&mut self, io: &mut ShardIo, found: StartupFiles, reloads: Option<Answer<Saved>>) {
+        let StartupFiles { mut parts, files, locks } = found;
         let Some(part) = parts.pop_front() else { return };
         self.replica.next_sync += 1;
         let total_bytes = part.len + parts.iter().map(|part| part.len).sum::<u64>();
@@ -160,7 +160,7 @@ impl Replication {
             read_before: 0,
             keys: 0,
             started_ms: crate::base::clock::unix_ms(),
-            is_placed: false,
+            has_position: false,
             torn_at: None,
             skipped_commands: 0,
             reloads,
@@ -176,7 +176,7 @@ impl Replication {
         info!("Reading {}: {} bytes", path.display(), restore.part.len);
         let file = match File::open(&path) {
             Ok(file) => file,
-            Err(error) => give_up(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display())),
+            Err(error) => exit_with_error(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display())),
         };
         restore.read = 0;
         if restore.part.kind == Kind::Rdb {
@@ -187,37 +187,37 @@ impl Replication {
         }
         let placed = first_position(&file).unwrap_or_else(|error| restore.unreadable(&error));
         restore.file = Some(file);
-        let placed = placed.or_else(|| (restore.is_placed && restore.part.len > 0).then(unknown_history));
+        let placed = placed.or_else(|| (restore.has_position && restore.part.len > 0).then(unknown_history));
         self.read_from(io, placed);
     }
 
     /// Starts applying commands. `placed` is their position in the stream, if known.
-    fn read_from(&mut self, io: &mut ShardIo, placed: Option<Placed>) {
+    fn read_from(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
         let Some(restore) = &mut self.files.restore else { return };
         let Some(file) = &restore.file else { return };
         let end = end_without_zeros(file, restore.read, restore.part.len);
         restore.stage = Stage::Commands { end: end.unwrap_or_else(|error| restore.unreadable(&error)) };
         let stream = self.primary.machine.stream();
         let database = placed.as_ref().map_or(0, |placed| placed.db);
-        if let Some(Placed { id, offset, .. }) = placed {
-            let goes_on = restore.is_placed && stream.offset() == offset;
-            restore.is_placed = true;
-            self.tell_primary(
+        if let Some(SnapshotPosition { id, offset, .. }) = placed {
+            let goes_on = restore.has_position && stream.offset() == offset;
+            restore.has_position = true;
+            self.drive_primary(
                 io,
                 if goes_on { PrimaryEvent::Continued { id, offset } } else { PrimaryEvent::NewHistory { id, offset } },
             );
         }
         let offset = self.primary.machine.stream().offset();
-        self.stand_at(offset, database);
-        self.replica.stream.pass_over_notes();
-        self.go_on_restoring(io);
+        self.reset_stream_to(offset, database);
+        self.replica.stream.skip_annotations();
+        self.continue_restore(io);
     }
 
     /// Continues loading until the shards apply backpressure.
-    pub(in crate::replication) fn go_on_restoring(&mut self, io: &mut ShardIo) {
+    pub(in crate::replication) fn continue_restore(&mut self, io: &mut ShardIo) {
         match self.files.restore.as_ref().map(|restore| &restore.stage) {
             Some(Stage::Data(_)) => self.read_records(io),
-            Some(Stage::Loaded(loader)) if loader.is_taken_in() => self.install_data(io),
+            Some(Stage::Loaded(loader)) if loader.is_drained() => self.install_data(io),
             Some(&Stage::Commands { end }) => self.read_commands(io, end),
             Some(Stage::Loaded(_) | Stage::Waiting) | None => {}
         }
@@ -236,7 +236,7 @@ impl Replication {
             }
             restore.stage = Stage::Data(Box::new(loader));
         }
-        self.go_on_restoring(io);
+        self.continue_restore(io);
     }
 
     fn read_records(&mut self, io: &mut ShardIo) {
@@ -285,8 +285,8 @@ impl Replication {
             for (shard, parcel) in ready {
                 io.post(shard, Message::order(Order::Load { id, parcel }));
             }
-            if ended_with(&self.files.restore) {
-                return self.go_on_restoring(io);
+            if is_past_rdb_data(&self.files.restore) {
+                return self.continue_restore(io);
             }
         }
     }
@@ -301,12 +301,12 @@ impl Replication {
     ) -> bool {
         let Some(restore) = self.files.restore.as_mut().filter(|restore| restore.id == id) else { return false };
         if let Err(error) = result {
-            give_up(&format!("Fatal error loading {}: {error}", restore.place()));
+            exit_with_error(&format!("Fatal error loading {}: {error}", restore.display_path()));
         }
         if let Stage::Data(loader) | Stage::Loaded(loader) = &mut restore.stage {
-            loader.taken_in(bytes);
+            loader.on_parcel_loaded(bytes);
         }
-        self.go_on_restoring(io);
+        self.continue_restore(io);
         true
     }
 
@@ -315,17 +315,17 @@ impl Replication {
         let Some(restore) = &mut self.files.restore else { return };
         let Stage::Loaded(loader) = std::mem::replace(&mut restore.stage, Stage::Waiting) else { return };
         let id = restore.id;
-        let placed = loader.placed();
+        let placed = loader.position();
         restore.keys -= loader.expired;
-        self.files.figures.keys_expired = loader.expired;
+        self.files.stats.keys_expired = loader.expired;
         let then = move |replication: &mut Replication, io: &mut ShardIo, _| replication.data_installed(io, placed);
         self.barrier(io, BarrierWork::FinishLoading { id }, Box::new(then));
     }
 
-    fn data_installed(&mut self, io: &mut ShardIo, placed: Option<Placed>) {
+    fn data_installed(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
         let Some(restore) = &mut self.files.restore else { return };
         if restore.reloads.is_some() {
-            return self.restored(io);
+            return self.finish_restore(io);
         }
         if restore.read < restore.part.len {
             self.read_from(io, placed.map(|_| unknown_history()));
@@ -342,7 +342,7 @@ impl Replication {
         let mut buffer = std::mem::take(&mut self.replica.scratch);
         buffer.resize(READ_BYTES, 0);
         let mut is_read = false;
-        while !self.replica.is_behind() {
+        while !self.replica.has_pending_units() {
             let Some(restore) = &mut self.files.restore else { return };
             let Some(file) = &mut restore.file else { return };
             let wanted = (end - restore.read).min(READ_BYTES as u64) as usize;
@@ -364,7 +364,7 @@ impl Replication {
             return;
         }
         let Some(restore) = &self.files.restore else { return };
-        let (whole, is_placed) = (restore.read - self.replica.stream.pending_file_bytes(), restore.is_placed);
+        let (whole, is_placed) = (restore.read - self.replica.stream.pending_file_bytes(), restore.has_position);
         if whole < restore.part.len {
             self.on_incomplete_end(whole, end);
         }
@@ -374,10 +374,10 @@ impl Replication {
             );
             // Keep the offset, because later annotations count from it.
             let offset = self.primary.machine.stream().offset();
-            self.tell_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset });
+            self.drive_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset });
         }
-        for (id, offset) in self.replica.stream.take_noted().into_iter().filter(|_| is_placed) {
-            self.tell_primary(io, PrimaryEvent::Continued { id, offset });
+        for (id, offset) in self.replica.stream.take_annotated_ids().into_iter().filter(|_| is_placed) {
+            self.drive_primary(io, PrimaryEvent::Continued { id, offset });
         }
         self.next_part(io);
     }
@@ -393,17 +393,17 @@ impl Replication {
                 restore.part = part;
                 self.read_part(io);
             }
-            None => self.restored(io),
+            None => self.finish_restore(io),
         }
     }
 
     /// Finishes the restore after the last part.
-    fn restored(&mut self, io: &mut ShardIo) {
+    fn finish_restore(&mut self, io: &mut ShardIo) {
         let Some(restore) = self.files.restore.take() else { return };
-        let Restore { began, files, part, keys, is_placed, torn_at, skipped_commands, reloads, _locks: locks, .. } =
+        let Restore { began, files, part, keys, has_position: is_placed, torn_at, skipped_commands, reloads, _locks: locks, .. } =
             *restore;
         let took = began.elapsed().as_secs_f64();
-        self.files.figures.keys_loaded = keys;
+        self.files.stats.keys_loaded = keys;
         if let Some(answer) = reloads {
             info!("DB reloaded: {keys} keys, in {took:.3} seconds");
             self.end_reloading(io);
@@ -417,12 +417,12 @@ impl Replication {
         self.files.locks = locks;
         let target = self.config.replicaof.clone();
         // Frees the read buffers and stops accepting annotations, which a primary does not send.
-        self.stand_at(self.primary.machine.stream().offset(), self.replica.stream.database());
+        self.reset_stream_to(self.primary.machine.stream().offset(), self.replica.stream.database());
         if is_placed && target.is_none() {
             // No replica has seen the writes that follow, so they start a new history.
-            self.tell_primary(io, PrimaryEvent::Promoted);
+            self.drive_primary(io, PrimaryEvent::Promoted);
         }
-        self.owns_position();
+        self.mark_position_known();
         if let Some(mut files) = files {
             if let Some(end) = torn_at {
                 cut_torn_end(&mut files, &part.path, end);
@@ -439,9 +439,9 @@ impl Replication {
                 begun.map_err(|error| error.to_string())
             });
             if let Err(error) = resumed {
-                give_up(&format!("The append-only file cannot be reopened for appending: {error}"));
+                exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}"));
             }
-            self.go_on_with(io, files);
+            self.resume_aof(io, files);
         }
         let logs = self.files.log.is_some() || self.config.appendonly || is_placed;
         let then = move |replication: &mut Replication, io: &mut ShardIo, number| {
@@ -461,15 +461,15 @@ impl Replication {
     }
 
     /// Resumes appending to `files`.
-    fn go_on_with(&mut self, io: &mut ShardIo, files: AppendOnly<Disk>) {
+    fn resume_aof(&mut self, io: &mut ShardIo, files: AppendOnly<Disk>) {
         let offset = self.primary.machine.stream().offset();
         let begin = |signal| AofWriter::start(None, signal, Some(files), names(&self.config), offset);
         let started = self.files.signal(io).and_then(begin);
         match started {
             Ok(log) => self.files.log = Some(log),
-            Err(error) => give_up(&format!("The append-only file cannot be reopened for appending: {error}")),
+            Err(error) => exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}")),
         }
-        self.follow_log(io);
+        self.on_aof_progress(io);
     }
 }
 
@@ -477,10 +477,10 @@ impl Replication {
 fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
     let place = path.display();
     let side = side_files::keep_tail(path, end).unwrap_or_else(|error| {
-        give_up(&format!("The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."))
+        exit_with_error(&format!("The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."))
     });
     if let Err(error) = files.truncate_last(end) {
-        give_up(&format!("The append-only file cannot be truncated to its last complete command: {error}"));
+        exit_with_error(&format!("The append-only file cannot be truncated to its last complete command: {error}"));
     }
     warn!(
         "AOF {place} loaded anyway because aof-load-truncated is enabled: it is cut to {end} bytes. The rest is kept in {}.",
@@ -492,23 +492,23 @@ fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
 ///
 /// Another server wrote them, and its files do not match its replication stream byte for byte. Counting them would give
 /// a wrong offset, from which a primary would repeat or skip writes.
-fn unknown_history() -> Placed {
-    Placed { id: random_hex(), offset: 0, db: 0 }
+fn unknown_history() -> SnapshotPosition {
+    SnapshotPosition { id: random_hex(), offset: 0, db: 0 }
 }
 
-fn ended_with(restore: &Option<Box<Restore>>) -> bool {
+fn is_past_rdb_data(restore: &Option<Box<Restore>>) -> bool {
     restore.as_ref().is_none_or(|restore| !matches!(restore.stage, Stage::Data(_)))
 }
 
 /// Returns the first stream position in the annotations at the start of a file.
-fn first_position(file: &File) -> io::Result<Option<Placed>> {
+fn first_position(file: &File) -> io::Result<Option<SnapshotPosition>> {
     let mut bytes = Vec::new();
     file.take(annotations::MAX_LINE_BYTES as u64).read_to_end(&mut bytes)?;
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     let mut notes = lines.take_while(|line| line.starts_with(b"#") && line.ends_with(b"\n"));
     Ok(notes.find_map(|line| match Annotation::parse(line)? {
         // The stream parser reads the annotation too, and selects its database.
-        Annotation::Position(at) => Some(Placed { id: at.replication_id.to_owned(), offset: at.offset, db: 0 }),
+        Annotation::Position(at) => Some(SnapshotPosition { id: at.replication_id.to_owned(), offset: at.offset, db: 0 }),
         Annotation::Time { .. } | Annotation::Closed => None,
     }))
 }

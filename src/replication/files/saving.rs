@@ -66,7 +66,7 @@ pub(super) struct Saving {
     path: PathBuf,
     answers: Vec<Answer<Saved>>,
     /// No client or save point requested this save, so a client's SAVE or BGSAVE preempts it.
-    pub gives_way: bool,
+    pub is_preemptible: bool,
     /// The `Finish` job has been submitted.
     is_finishing: bool,
     /// Cleared to make the writer thread stop early.
@@ -78,13 +78,13 @@ pub(in crate::replication) enum Failure {
     /// A disk error or another fault, which is reported to clients.
     Broken(String),
     /// The save was cancelled.
-    GivenUp(String),
+    Cancelled(String),
 }
 
 impl Failure {
     fn text(&self) -> &str {
         match self {
-            Failure::Broken(text) | Failure::GivenUp(text) => text,
+            Failure::Broken(text) | Failure::Cancelled(text) => text,
         }
     }
 }
@@ -144,7 +144,7 @@ impl Replication {
             file: None,
             path: PathBuf::new(),
             answers,
-            gives_way: false,
+            is_preemptible: false,
             is_finishing: false,
             is_wanted: Arc::new(AtomicBool::new(true)),
         };
@@ -163,14 +163,14 @@ impl Replication {
         self.observe_latency(io, "rdb-cut", took);
         let is_in_stream = self.primary.machine.awaits_cut();
         match self.primary.machine.cut_saving(at) {
-            Some(offset) => self.saved_at(io, offset),
+            Some(offset) => self.on_save_cut_offset(io, offset),
             None if !is_in_stream => self.save_from(io, None),
             None => {}
         }
     }
 
     /// Continues the save once the cut's stream offset is known.
-    pub(in crate::replication) fn saved_at(&mut self, io: &mut ShardIo, offset: u64) {
+    pub(in crate::replication) fn on_save_cut_offset(&mut self, io: &mut ShardIo, offset: u64) {
         let Some(saving) = &self.files.saving else { return };
         let db = match &saving.cut {
             Some(Cut { at: CutAt::Offset { db, .. }, .. }) => *db,
@@ -179,10 +179,10 @@ impl Replication {
         if saving.purpose == Purpose::Base {
             let id = self.primary.machine.stream().history().id().to_owned();
             self.files.cut_log(&id, offset, db);
-            self.follow_log(io);
+            self.on_aof_progress(io);
         }
         self.save_from(io, Some((offset, db)));
-        self.pump_log(io);
+        self.pump_aof(io);
     }
 
     fn save_from(&mut self, io: &mut ShardIo, position: Option<(u64, u32)>) {
@@ -203,7 +203,7 @@ impl Replication {
         let path = Path::new(&self.config.dbfilename);
         self.files.lock(path).map_err(io::Error::other)?;
         let mut destination = self.files.destinations.next(path)?;
-        if self.has_log() && self.files.log.as_ref().is_some_and(|log| log.is_whole && log.failed.is_none()) {
+        if self.has_aof() && self.files.log.as_ref().is_some_and(|log| log.has_base && log.failed.is_none()) {
             let names = super::names(&self.config);
             let manifest = byte_text::decode_os(&manifest_name(&names.folder, &names.file));
             destination.manifest = Some(destination.path.with_file_name(manifest));
@@ -224,7 +224,7 @@ impl Replication {
             saving.path.clone_from(&destination.path);
         }
         let is_wanted = saving.is_wanted.clone();
-        let before = self.files.saving_before.take();
+        let before = self.files.previous_save_thread.take();
         let started = self
             .files
             .signal(io)
@@ -241,7 +241,7 @@ impl Replication {
     pub(in crate::replication) fn save_chunk(&mut self, io: &mut ShardIo, chunk: Chunk) {
         let Some(saving) = self.files.saving.as_mut().filter(|saving| saving.id == chunk.id) else { return };
         if saving.snapshot.stage == Stage::Starting {
-            return saving.snapshot.put_off(chunk);
+            return saving.snapshot.defer_chunk(chunk);
         }
         saving.snapshot.chunk(chunk);
         self.write_snapshot();
@@ -251,7 +251,7 @@ impl Replication {
     fn write_snapshot(&mut self) {
         let Some(Saving { snapshot, sink, file: Some(file), .. }) = &mut self.files.saving else { return };
         while let Some(bytes) = snapshot.next_for(*sink) {
-            file.give(Job::Write(bytes));
+            file.submit(Job::Write(bytes));
         }
     }
 
@@ -262,7 +262,7 @@ impl Replication {
         let mut granted = Vec::new();
         saving.snapshot.release(to, |shard, bytes| granted.push((shard, bytes)));
         if saving.snapshot.ends_at(to) && !std::mem::replace(&mut saving.is_finishing, true) {
-            file.give(Job::Finish);
+            file.submit(Job::Finish);
         }
         let id = saving.id;
         granted.into_iter().for_each(|(shard, bytes)| self.grant_snapshot(io, id, shard, bytes));
@@ -284,7 +284,7 @@ impl Replication {
                 Done::Finished(_) if saving.purpose == Purpose::Base => self.files.finish_base(),
                 Done::Finished(bytes) => {
                     info!("DB saved on disk: {bytes} bytes");
-                    self.saving_over(io, Ok(()));
+                    self.finish_save(io, Ok(()));
                 }
                 Done::Failed(error) => return self.saving_failed(io, &error),
             }
@@ -298,15 +298,15 @@ impl Replication {
     }
 
     /// Cancels the current save, if any.
-    pub(in crate::replication) fn give_up_saving(&mut self, io: &mut ShardIo, reason: &str) {
-        self.abandon_saving(io, Failure::GivenUp(reason.to_owned()));
+    pub(in crate::replication) fn cancel_save(&mut self, io: &mut ShardIo, reason: &str) {
+        self.abandon_saving(io, Failure::Cancelled(reason.to_owned()));
     }
 
     fn abandon_saving(&mut self, io: &mut ShardIo, failure: Failure) {
         let Some(saving) = &self.files.saving else { return };
         let (id, error) = (saving.id, failure.text());
         match saving.purpose {
-            _ if matches!(failure, Failure::GivenUp(_)) => {
+            _ if matches!(failure, Failure::Cancelled(_)) => {
                 info!("The save in progress was cancelled: {error}")
             }
             Purpose::Rdb | Purpose::Reload => warn!(
@@ -317,23 +317,23 @@ impl Replication {
             ),
         }
         self.order_all(io, || Order::AbortSnapshot { id });
-        self.saving_over(io, Err(failure));
+        self.finish_save(io, Err(failure));
     }
 
     /// Finishes the save, successful or not.
-    pub(super) fn saving_over(&mut self, io: &mut ShardIo, result: Result<(), Failure>) {
+    pub(super) fn finish_save(&mut self, io: &mut ShardIo, result: Result<(), Failure>) {
         let Some(mut saving) = self.files.saving.take() else { return };
         saving.is_wanted.store(false, Ordering::Relaxed);
-        self.files.saving_before = saving.file.take().map(Worker::end).or(self.files.saving_before.take());
+        self.files.previous_save_thread = saving.file.take().map(Worker::end).or(self.files.previous_save_thread.take());
         let took_s = saving.began.elapsed().as_secs();
         let now_s = clock::unix_ms() / 1000;
         let is_well = result.is_ok();
         match saving.purpose {
-            Purpose::Base if matches!(result, Err(Failure::GivenUp(_))) => {
+            Purpose::Base if matches!(result, Err(Failure::Cancelled(_))) => {
                 self.files.abandon_base();
-                self.follow_log(io);
+                self.on_aof_progress(io);
             }
-            _ if matches!(result, Err(Failure::GivenUp(_))) => {}
+            _ if matches!(result, Err(Failure::Cancelled(_))) => {}
             Purpose::Rdb | Purpose::Reload => {
                 self.files.snapshot_is_stale = false;
                 self.record_save(io, saving.cut.as_ref().filter(|_| is_well).map(|cut| cut.changes), took_s);
@@ -345,28 +345,28 @@ impl Replication {
                         self.fail_log_waits(io);
                     }
                 }
-                let figures = &mut self.files.figures;
-                figures.last_rewrite = Some((is_well, took_s));
-                figures.rewrites += 1;
-                figures.rewrite_failures = if is_well { 0 } else { figures.rewrite_failures + 1 };
-                self.files.rewrite_retry = Retry::after_rewrite(now_s, figures.rewrite_failures);
-                self.follow_log(io);
+                let stats = &mut self.files.stats;
+                stats.last_rewrite = Some((is_well, took_s));
+                stats.rewrites += 1;
+                stats.rewrite_failures = if is_well { 0 } else { stats.rewrite_failures + 1 };
+                self.files.rewrite_retry = Retry::after_rewrite(now_s, stats.rewrite_failures);
+                self.on_aof_progress(io);
                 if !is_well {
-                    self.no_base_at_end(io);
+                    self.on_final_base_failed(io);
                 }
             }
         }
         if self.files.rewrites_only {
-            self.end_log(io, "the rewrite is over");
-            self.tell_disk_trouble(io);
-            self.follow_log(io);
+            self.stop_aof(io, "the rewrite is over");
+            self.publish_disk_errors(io);
+            self.on_aof_progress(io);
         }
         let error = || Error::concat(&[b"ERR ", result.as_ref().err().map_or("", Failure::text).as_bytes()]);
         let now_ms = self.primary.now_ms();
         self.primary.machine.end_saving(now_ms);
-        self.act(io);
-        if saving.purpose == Purpose::Rdb && self.ending.as_ref().is_some_and(|ending| ending.saves) {
-            return self.saved_last(io, &result);
+        self.run_primary_actions(io);
+        if saving.purpose == Purpose::Rdb && self.shutdown.as_ref().is_some_and(|ending| ending.saves) {
+            return self.on_final_snapshot(io, &result);
         }
         for answer in saving.answers {
             match is_well {
@@ -379,8 +379,8 @@ impl Replication {
             self.end_reloading(io);
         }
         // A caller that cancels a save is in the middle of a change, and may start a save of its own.
-        if !matches!(result, Err(Failure::GivenUp(_))) {
-            self.save_what_waits(io);
+        if !matches!(result, Err(Failure::Cancelled(_))) {
+            self.start_scheduled_save(io);
         }
     }
 
@@ -388,14 +388,14 @@ impl Replication {
     /// failure.
     pub(super) fn record_save(&mut self, io: &mut ShardIo, changes: Option<u64>, took_s: u64) {
         let now_s = clock::unix_ms() / 1000;
-        self.files.figures.last_save = Some((changes.is_some(), took_s));
+        self.files.stats.last_save = Some((changes.is_some(), took_s));
         if let Some(changes) = changes {
-            self.files.figures.saves += 1;
+            self.files.stats.saves += 1;
             self.shared.saved_changes.fetch_max(changes, Ordering::Relaxed);
             self.shared.last_save_s.store(now_s, Ordering::Relaxed);
         } else {
             self.files.save_retry = Retry::after_save(now_s);
         }
-        self.tell_disk_trouble(io);
+        self.publish_disk_errors(io);
     }
 }

@@ -212,7 +212,7 @@ pub enum Action {
         port: u16,
     },
     /// Become a primary again, and only then resume writes, so that paused writes do not run on a replica.
-    FollowNobody,
+    RevertToPrimary,
     /// Become a primary, because the upstream primary sent PSYNC FAILOVER. [`Event::Promoted`] answers.
     PromoteSelf,
     /// The cut of the snapshot for a file is at this stream offset.

@@ -111,7 +111,7 @@ impl Primary {
             Failover::WaitForSync { to: Some((host, port)), .. } => info!("FAILOVER to {host}:{port} aborted: {why}"),
             Failover::InProgress { to: (host, port), .. } => {
                 info!("FAILOVER to {host}:{port} aborted: {why}");
-                return self.actions.push(Action::FollowNobody);
+                return self.actions.push(Action::RevertToPrimary);
             }
         }
         self.actions.push(Action::ResumeWrites);
@@ -151,7 +151,7 @@ impl Primary {
             match to.clone().filter(|_| force) {
                 Some(to) => {
                     info!("FAILOVER to {}:{} time out exceeded, failing over.", to.0, to.1);
-                    self.change_places(to, None, false, now_ms);
+                    self.swap_roles(to, None, false, now_ms);
                 }
                 None => self.end_failover("Replica never caught up before timeout"),
             }
@@ -170,11 +170,11 @@ impl Primary {
         let Some(replica) = self.links.values().filter(wanted).find(has_all) else { return };
         let to = (replica.ip().unwrap_or_default(), i64::from(replica.handshake.capabilities.listening_port));
         info!("Failover target {}:{} is synced, failing over.", to.0, to.1);
-        self.change_places(to, deadline_ms, true, now_ms);
+        self.swap_roles(to, deadline_ms, true, now_ms);
     }
 
     /// Starts the takeover. Without a deadline the target has `repl-timeout` to take over.
-    fn change_places(&mut self, to: (String, i64), deadline_ms: Option<u64>, is_synced: bool, now_ms: u64) {
+    fn swap_roles(&mut self, to: (String, i64), deadline_ms: Option<u64>, is_synced: bool, now_ms: u64) {
         let deadline_ms = deadline_ms.unwrap_or(now_ms + self.settings.timeout_s * 1000).max(now_ms + MIN_TAKEOVER_MS);
         self.actions.push(Action::FollowTarget { host: to.0.clone(), port: to.1 as u16 });
         self.failover = Failover::InProgress { to, deadline_ms, is_synced };

@@ -17,7 +17,7 @@ impl Primary {
     pub(super) fn start_snapshot(&mut self, now_ms: u64) {
         if self.snapshot.is_some()
             || self.saving.is_on()
-            || self.turning_off
+            || self.is_log_turning_off
             || matches!(self.role, Role::Leaving { .. })
         {
             return;
@@ -46,7 +46,7 @@ impl Primary {
         info!("Starting BGSAVE for SYNC with target: {}", if direct { "replicas sockets" } else { "disk" });
         for link in self.links.values_mut() {
             if matches!(link.phase, Phase::Waiting { .. }) {
-                link.phase = Phase::Chosen;
+                link.phase = Phase::AwaitingSnapshot;
             }
         }
         let snapshot = self.snapshot.insert(Snapshot::new(id, format, delivery));
@@ -84,8 +84,8 @@ impl Primary {
         if snapshot.delivery == Delivery::Spool {
             self.actions.push(Action::SpoolOpen { spool: snapshot.id });
         }
-        for link in self.links.values_mut().filter(|link| link.phase == Phase::Chosen) {
-            if !link.old {
+        for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot) {
+            if !link.uses_sync {
                 link.reply(&format!("+FULLRESYNC {history} {offset}\r\n"));
             }
             if !link.handshake.capabilities.rdb_only {
@@ -114,8 +114,8 @@ impl Primary {
         match snapshot.stage {
             Stage::Aborting => return,
             // Chunks can arrive before the cut's number does, or before all earlier batches do.
-            Stage::Starting => return snapshot.put_off(chunk),
-            Stage::Running | Stage::Whole => {}
+            Stage::Starting => return snapshot.defer_chunk(chunk),
+            Stage::Running | Stage::Complete => {}
         }
         let had = snapshot.end();
         if snapshot.chunk(chunk) {
@@ -123,7 +123,7 @@ impl Primary {
         }
         for link in self.links.values_mut() {
             // A replica that had everything so far was not stalling, so its timeout restarts.
-            if link.has_snapshot_to() == Some(had) {
+            if link.snapshot_bytes_sent() == Some(had) {
                 link.progress_ms = now_ms;
             }
         }
@@ -135,14 +135,14 @@ impl Primary {
     pub(super) fn snapshot_sent(&mut self, now_ms: u64) {
         let Some(snapshot) = &mut self.snapshot else { return };
         if let Delivery::Direct { .. } = snapshot.delivery {
-            let slowest = self.links.values().filter_map(Link::has_snapshot_to).min();
+            let slowest = self.links.values().filter_map(Link::snapshot_bytes_sent).min();
             let id = snapshot.id;
             let actions = &mut self.actions;
             if let Some(to) = slowest {
                 snapshot.release(to, |shard, bytes| actions.push(Action::Grant { snapshot: id, shard, bytes }));
             }
         }
-        let whole = |link: &&Link| link.has_snapshot_to().is_some_and(|to| snapshot.ends_at(to));
+        let whole = |link: &&Link| link.snapshot_bytes_sent().is_some_and(|to| snapshot.ends_at(to));
         let done: Vec<LinkId> = self.links.values().filter(whole).map(|link| link.id).collect();
         for id in done {
             self.snapshot_delivered(id, now_ms);
@@ -163,7 +163,7 @@ impl Primary {
         info!(
             "Streamed RDB transfer with replica {name} succeeded (socket). Waiting for REPLCONF ACK from replica to enable streaming"
         );
-        self.tell_good_replicas(now_ms);
+        self.report_good_replicas(now_ms);
     }
 
     /// Releases a snapshot that all its replicas have received.
@@ -171,19 +171,19 @@ impl Primary {
         let Some(snapshot) = &self.snapshot else { return };
         let wanted = match snapshot.delivery {
             Delivery::Direct { .. } => self.links.values().any(|link| matches!(link.phase, Phase::Snapshot { .. })),
-            Delivery::Spool | Delivery::File { .. } => self.links.values().any(|link| link.phase == Phase::Chosen),
+            Delivery::Spool | Delivery::File { .. } => self.links.values().any(|link| link.phase == Phase::AwaitingSnapshot),
         };
-        if snapshot.stage == Stage::Whole && !wanted {
+        if snapshot.stage == Stage::Complete && !wanted {
             if snapshot.delivery == Delivery::Spool {
                 self.actions.push(Action::SpoolClose { spool: snapshot.id });
             }
             self.snapshot = None;
-            self.next_turn(now_ms);
+            self.start_next_snapshot(now_ms);
         }
     }
 
     /// Handles a closed link: drops the snapshot if no other replica needs it.
-    pub(super) fn snapshot_lost(&mut self, now_ms: u64) {
+    pub(super) fn on_snapshot_reader_closed(&mut self, now_ms: u64) {
         let Some(snapshot) = &self.snapshot else { return };
         if self.links.values().any(Link::wants_snapshot) {
             return self.snapshot_sent(now_ms);
@@ -206,7 +206,7 @@ impl Primary {
                     self.actions.push(Action::SpoolClose { spool: snapshot.id });
                 }
             }
-            Stage::Whole => self.end_snapshot(now_ms),
+            Stage::Complete => self.end_snapshot(now_ms),
             Stage::Aborting => {}
         }
     }
@@ -214,12 +214,12 @@ impl Primary {
     /// Handles the end of a snapshot that was aborted, either on request or by the shards themselves.
     pub(super) fn snapshot_over(&mut self, id: u64, error: Option<String>, now_ms: u64) {
         let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.id == id) else { return };
-        self.stream.no_cut();
+        self.stream.cancel_cut();
         if snapshot.stage != Stage::Aborting {
             let error = error.unwrap_or_else(|| "it ended early".into());
             self.fail_snapshot(&snapshot, &error, now_ms);
         }
-        self.next_turn(now_ms);
+        self.start_next_snapshot(now_ms);
     }
 
     fn fail_snapshot(&mut self, snapshot: &Snapshot, error: &str, now_ms: u64) {
@@ -227,7 +227,7 @@ impl Primary {
         if snapshot.delivery == Delivery::Spool && snapshot.offset.is_some() {
             self.actions.push(Action::SpoolClose { spool: snapshot.id });
         }
-        for link in self.links.values_mut().filter(|link| link.phase == Phase::Chosen && link.position.is_none()) {
+        for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot && link.position.is_none()) {
             link.reply("-ERR BGSAVE failed, replication can't continue\r\n");
             link.phase = Phase::Leaving;
         }
@@ -269,7 +269,7 @@ impl Primary {
             "Writing the snapshot for replicas to a temporary file failed: {error}. Check that 'dir' is writable and has free space."
         );
         let ids: Vec<LinkId> =
-            self.links.values().filter(|link| link.phase == Phase::Chosen).map(|link| link.id).collect();
+            self.links.values().filter(|link| link.phase == Phase::AwaitingSnapshot).map(|link| link.id).collect();
         for id in ids {
             self.close(id, Reason::SnapshotFailed, now_ms);
         }
@@ -278,7 +278,7 @@ impl Primary {
     /// Starts sending the complete spool file to its replicas.
     fn send_spool(&mut self, spool: u64, len: u64, now_ms: u64) {
         let mut readers = 0;
-        for link in self.links.values_mut().filter(|link| link.phase == Phase::Chosen) {
+        for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot) {
             link.reply(&format!("${len}\r\n"));
             link.phase = Phase::File { spool, taken: 0, len, asked: false };
             link.progress_ms = now_ms;
@@ -320,7 +320,7 @@ impl Primary {
         link.ack_ms = now_ms;
         info!("Synchronization with replica {} succeeded", link.display());
         self.spool_left(spool);
-        self.tell_good_replicas(now_ms);
+        self.report_good_replicas(now_ms);
     }
 
     /// Closes the spool file if its last reader has left.

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use tracing::{info, warn};
 
-use super::spool::{Done, Spools};
+use super::spool::{Completion, Spools};
 use super::{Action, Event, FailoverRequest, LinkId, Primary, ReplicaHandshake, Settings, WaitFor};
 use crate::base::{clock, memory};
 use crate::config::{Config, PrimaryAddress};
@@ -21,12 +21,12 @@ use crate::journal::stream::CutAt;
 use crate::net;
 use crate::observe::replication::{Failover, Status};
 use crate::replication::Replication;
-use crate::replication::control::Then;
+use crate::replication::control::Continuation;
 use crate::runtime::{Event as SocketEvent, SocketId};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::control::{Acknowledged, Durability};
 use crate::shard::fanout::Answer;
-use crate::shard::orders::{CutFigures, Order};
+use crate::shard::orders::{CutStats, Order};
 use crate::shard::{Handover, Hold, Message, ShardIo};
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 use crate::transaction::waiters::Waiter;
@@ -67,15 +67,15 @@ pub struct PrimarySide {
     waiting: HashMap<u64, Waiting>,
     next_wait: u64,
     /// The snapshot whose cut is pending, and its outcome if it was abandoned before the cut arrived.
-    to_be_cut: Option<u64>,
-    over_with_cut: Option<Option<String>>,
+    pending_cut: Option<u64>,
+    outcome_after_cut: Option<Option<String>>,
     /// Runs when the stream of a demoted primary has ended.
-    when_demoted: Option<Then>,
+    when_demoted: Option<Continuation>,
     /// A failover has made this node a replica of its target.
     fails_over: bool,
     /// Snapshot credit per shard that has not been sent yet, and the ID of the snapshot that it is for.
     granted: Vec<usize>,
-    granted_of: u64,
+    granted_snapshot: u64,
     /// Created when the first replica needs a file.
     spools: Option<Spools>,
 }
@@ -89,12 +89,12 @@ impl PrimarySide {
             links: HashMap::new(),
             waiting: HashMap::new(),
             next_wait: 0,
-            to_be_cut: None,
-            over_with_cut: None,
+            pending_cut: None,
+            outcome_after_cut: None,
             when_demoted: None,
             fails_over: false,
             granted: Vec::new(),
-            granted_of: 0,
+            granted_snapshot: 0,
             spools: None,
         }
     }
@@ -163,29 +163,29 @@ impl Replication {
         self.primary.sockets.insert(socket, client_id);
         self.primary.links.insert(client_id, socket);
         io.start_receiving(socket);
-        self.tell_primary(io, Event::Joined { link: client_id, handshake: Box::new(handshake) });
+        self.drive_primary(io, Event::Joined { link: client_id, handshake: Box::new(handshake) });
         if !rest.is_empty() {
-            self.tell_primary(io, Event::Received { link: client_id, bytes: &rest });
+            self.drive_primary(io, Event::Received { link: client_id, bytes: &rest });
         }
     }
 
     /// Handles a shard's batch of writes.
     pub fn on_log(&mut self, io: &mut ShardIo, batch: Box<LogBatch>) {
         self.migrations.on_log(&batch);
-        self.tell_primary(io, Event::Log(batch));
+        self.drive_primary(io, Event::Log(batch));
     }
 
     /// As a replica: passes on bytes of the upstream primary's stream.
     pub fn on_stream(&mut self, io: &mut ShardIo, bytes: &[u8]) {
-        self.tell_primary(io, Event::Stream(bytes));
+        self.drive_primary(io, Event::Stream(bytes));
     }
 
     /// Routes a snapshot chunk to the file or to the replicas.
     pub fn on_chunk(&mut self, io: &mut ShardIo, chunk: Box<Chunk>) {
-        if self.files.saves(chunk.id) {
+        if self.files.is_saving_snapshot(chunk.id) {
             return self.save_chunk(io, *chunk);
         }
-        self.tell_primary(io, Event::Chunk(chunk));
+        self.drive_primary(io, Event::Chunk(chunk));
     }
 
     /// Handles an event on a replica's socket. [`PrimarySide::has`] must be true for the socket.
@@ -193,13 +193,13 @@ impl Replication {
         match event {
             SocketEvent::Received { socket, data } => {
                 if let Some(link) = self.primary.sockets.get(&socket).copied() {
-                    self.tell_primary(io, Event::Received { link, bytes: data });
+                    self.drive_primary(io, Event::Received { link, bytes: data });
                 }
             }
-            SocketEvent::SentPart { socket, bytes, .. } => self.replica_took(io, socket, bytes),
+            SocketEvent::SentPart { socket, bytes, .. } => self.on_replica_sent(io, socket, bytes),
             SocketEvent::Sent { socket, bytes, buffer } => {
                 self.primary.machine.recycle(buffer);
-                self.replica_took(io, socket, bytes);
+                self.on_replica_sent(io, socket, bytes);
             }
             SocketEvent::Ended { socket, error } => self.lose_replica(io, socket, error),
             SocketEvent::SendFailed { socket, error } => self.lose_replica(io, socket, Some(error)),
@@ -212,9 +212,9 @@ impl Replication {
         }
     }
 
-    fn replica_took(&mut self, io: &mut ShardIo, socket: SocketId, bytes: usize) {
+    fn on_replica_sent(&mut self, io: &mut ShardIo, socket: SocketId, bytes: usize) {
         if let Some(link) = self.primary.sockets.get(&socket).copied() {
-            self.tell_primary(io, Event::Sent { link, bytes });
+            self.drive_primary(io, Event::Sent { link, bytes });
         }
     }
 
@@ -224,12 +224,12 @@ impl Replication {
         io.close(socket);
         let why = error.map_or_else(|| "it was closed".to_owned(), |error| error.to_string());
         info!("Connection with replica {} lost: {why}.", self.primary.machine.display(link));
-        self.tell_primary(io, Event::Closed { link });
+        self.drive_primary(io, Event::Closed { link });
     }
 
     /// Runs the primary's periodic work, ten times per second.
     pub fn tend_primary(&mut self, io: &mut ShardIo) {
-        self.tell_primary(io, Event::Tick);
+        self.drive_primary(io, Event::Tick);
     }
 
     /// Starts a wait until `replicas` replicas, or all if `None`, have the target writes. The result goes to `waiting`.
@@ -247,7 +247,7 @@ impl Replication {
         self.primary.next_wait += 1;
         self.primary.waiting.insert(who, waiting);
         let deadline_ms = (timeout_ms > 0).then(|| self.primary.now_ms().saturating_add(timeout_ms));
-        self.tell_primary(io, Event::Wait { who, replicas, place, target, deadline_ms });
+        self.drive_primary(io, Event::Wait { who, replicas, place, target, deadline_ms });
         who
     }
 
@@ -257,24 +257,24 @@ impl Replication {
     }
 
     /// Cancels a wait.
-    pub fn wait_over(&mut self, io: &mut ShardIo, who: u64) {
+    pub fn cancel_wait(&mut self, io: &mut ShardIo, who: u64) {
         self.primary.waiting.remove(&who);
-        self.tell_primary(io, Event::WaitOver { who });
+        self.drive_primary(io, Event::WaitOver { who });
     }
 
     /// CLIENT KILL: closes the links of these clients and returns their number.
     pub fn kill_replicas(&mut self, io: &mut ShardIo, clients: &[u64]) -> usize {
         let now_ms = self.primary.now_ms();
         let killed = clients.iter().filter(|id| self.primary.machine.kill(**id, now_ms)).count();
-        self.act(io);
+        self.run_primary_actions(io);
         killed
     }
 
     /// Passes an event to the state machine and carries out the resulting actions.
-    pub fn tell_primary(&mut self, io: &mut ShardIo, event: Event<'_>) {
+    pub fn drive_primary(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.handle(event, now_ms);
-        self.act(io);
+        self.run_primary_actions(io);
     }
 
     /// Issues the sends of this tick.
@@ -285,8 +285,8 @@ impl Replication {
             .uncounted_bytes
             .store(self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes(), Ordering::Relaxed);
         self.shared.replicas.store(self.primary.links.len(), Ordering::Relaxed);
-        self.act(io);
-        self.grant(io);
+        self.run_primary_actions(io);
+        self.flush_grants(io);
     }
 
     /// Adds the stream, the backlog and the replicas to `status`.
@@ -310,13 +310,13 @@ impl Replication {
 
     // Output
 
-    pub(in crate::replication) fn act(&mut self, io: &mut ShardIo) {
+    pub(in crate::replication) fn run_primary_actions(&mut self, io: &mut ShardIo) {
         for action in self.primary.machine.take_actions() {
-            self.act_on(io, action);
+            self.run_primary_action(io, action);
         }
     }
 
-    fn act_on(&mut self, io: &mut ShardIo, action: Action) {
+    fn run_primary_action(&mut self, io: &mut ShardIo, action: Action) {
         match action {
             Action::Send { link, out } => {
                 if let Some(socket) = self.primary.links.get(&link) {
@@ -331,18 +331,18 @@ impl Replication {
             }
             Action::Merged { bytes } => {
                 if self.shared.sequencer.merged(bytes) {
-                    self.order_all(io, || Order::LookAgain);
+                    self.order_all(io, || Order::Wake);
                 }
             }
             Action::GoodReplicas(count) => self.shared.good_replicas.store(count, Ordering::Relaxed),
             Action::Answer { who, acknowledged } => match self.primary.waiting.remove(&who) {
                 Some(Waiting::Client(who)) => {
-                    io.post(who.core, Message::order(Order::WaitEnded { who, acknowledged }));
+                    io.post(who.shard, Message::order(Order::WaitEnded { who, acknowledged }));
                 }
                 Some(Waiting::Migration(task)) => self.migrations.on_done(io, task),
                 Some(Waiting::Count(answer)) => answer.send(io, acknowledged),
                 Some(Waiting::Shutdown) => {
-                    self.end_waited(io, acknowledged.map(|acknowledged| acknowledged.replicas));
+                    self.on_shutdown_wait_ended(io, acknowledged.map(|acknowledged| acknowledged.replicas));
                 }
                 None => {}
             },
@@ -352,7 +352,7 @@ impl Replication {
             Action::TurnLogOff => self.barrier(
                 io,
                 BarrierWork::TurnLogOff,
-                Box::new(|replication, io, _| replication.tell_primary(io, Event::LogIsOff)),
+                Box::new(|replication, io, _| replication.drive_primary(io, Event::LogIsOff)),
             ),
             Action::SpoolOpen { .. }
             | Action::SpoolWrite { .. }
@@ -366,20 +366,20 @@ impl Replication {
             Action::PauseWrites => self.barrier(
                 io,
                 BarrierWork::HoldWrites { why: Hold::Failover, hold: true },
-                Box::new(|replication, io, number| replication.tell_primary(io, Event::WritesPaused { number })),
+                Box::new(|replication, io, number| replication.drive_primary(io, Event::WritesPaused { number })),
             ),
             Action::ResumeWrites => self.end_hold(io),
             Action::FollowTarget { host, port } => {
                 self.primary.fails_over = true;
                 begin_change(io, Some(PrimaryAddress { host, port }), false);
             }
-            Action::FollowNobody => {
+            Action::RevertToPrimary => {
                 self.primary.fails_over = false;
                 begin_change(io, None, true);
             }
             Action::PromoteSelf => begin_change(io, None, false),
-            Action::SavedAt { offset } => self.saved_at(io, offset),
-            Action::MaySave => self.save_what_waits(io),
+            Action::SavedAt { offset } => self.on_save_cut_offset(io, offset),
+            Action::MaySave => self.start_scheduled_save(io),
         }
     }
 
@@ -393,23 +393,23 @@ impl Replication {
     }
 
     /// Demotes the node. Its stream ends once all batches below `number` are merged, and then `then` runs.
-    pub fn end_stream(&mut self, io: &mut ShardIo, number: u64, then: Then) {
+    pub fn end_stream(&mut self, io: &mut ShardIo, number: u64, then: Continuation) {
         self.primary.when_demoted = Some(then);
-        self.tell_primary(io, Event::Demoted { number });
+        self.drive_primary(io, Event::Demoted { number });
     }
 
     /// Starts a FAILOVER, or returns the error reply.
     pub fn fail_over(&mut self, io: &mut ShardIo, request: FailoverRequest) -> Result<(), &'static str> {
         let now_ms = self.primary.now_ms();
         let result = self.primary.machine.fail_over(request, now_ms);
-        self.act(io);
+        self.run_primary_actions(io);
         result
     }
 
     /// Handles FAILOVER ABORT. Returns the error reply if there is nothing to abort.
     pub fn abort_failover(&mut self, io: &mut ShardIo) -> Result<(), &'static str> {
         let result = self.primary.machine.abort_failover();
-        self.act(io);
+        self.run_primary_actions(io);
         result
     }
 
@@ -420,12 +420,12 @@ impl Replication {
 
     /// Starts a snapshot for replicas on all shards.
     fn start_snapshot(&mut self, io: &mut ShardIo, id: u64, format: SnapshotFormat) {
-        self.primary.to_be_cut = Some(id);
+        self.primary.pending_cut = Some(id);
         let then = move |replication: &mut Replication, io: &mut ShardIo, cut: Cut| {
-            replication.primary.to_be_cut = None;
-            replication.tell_primary(io, Event::Cut { snapshot: id, at: cut.at, header: cut.header });
-            if let Some(error) = replication.primary.over_with_cut.take() {
-                replication.tell_primary(io, Event::SnapshotOver { snapshot: id, error });
+            replication.primary.pending_cut = None;
+            replication.drive_primary(io, Event::Cut { snapshot: id, at: cut.at, header: cut.header });
+            if let Some(error) = replication.primary.outcome_after_cut.take() {
+                replication.drive_primary(io, Event::SnapshotOver { snapshot: id, error });
             }
         };
         self.take_snapshot(io, id, format, true, Box::new(then));
@@ -453,10 +453,10 @@ impl Replication {
     }
 
     fn cut_snapshot(&mut self, io: &mut ShardIo, id: u64, format: SnapshotFormat, logs: bool, then: WhenCut) {
-        let figures = Arc::new(CutFigures::new(self.config.databases as usize));
-        let begin = BarrierWork::BeginSnapshot { id, format, logs, figures: figures.clone() };
+        let stats = Arc::new(CutStats::new(self.config.databases as usize));
+        let begin = BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone() };
         let after = move |replication: &mut Replication, io: &mut ShardIo, number| {
-            let at = match replication.stands_at() {
+            let at = match replication.paused_position() {
                 Some((offset, db)) => CutAt::Offset { offset, db: db.into() },
                 None => CutAt::Number(number),
             };
@@ -465,10 +465,10 @@ impl Replication {
                 used_memory: memory::used_bytes(),
                 databases: replication.config.databases,
                 shards: io.shards() as u32,
-                sizes: figures.sizes(),
-                libraries: figures.libraries.get().cloned().unwrap_or_default(),
+                sizes: stats.sizes(),
+                libraries: stats.libraries.get().cloned().unwrap_or_default(),
             };
-            then(replication, io, Cut { at, header, changes: figures.changes.load(Ordering::Relaxed) });
+            then(replication, io, Cut { at, header, changes: stats.changes.load(Ordering::Relaxed) });
         };
         self.barrier(io, begin, Box::new(after));
     }
@@ -476,16 +476,16 @@ impl Replication {
     /// Aborts a snapshot on all shards. One that has not started never starts, but its cut is still reported.
     fn abort_snapshot(&mut self, io: &mut ShardIo, id: u64, error: Option<String>) {
         self.order_all(io, || Order::AbortSnapshot { id });
-        if self.primary.to_be_cut == Some(id) {
-            self.primary.over_with_cut = Some(error);
+        if self.primary.pending_cut == Some(id) {
+            self.primary.outcome_after_cut = Some(error);
         } else {
-            self.tell_primary(io, Event::SnapshotOver { snapshot: id, error });
+            self.drive_primary(io, Event::SnapshotOver { snapshot: id, error });
         }
     }
 
     /// Handles a shard's report that it cannot continue a snapshot.
     pub fn on_snapshot_failed(&mut self, io: &mut ShardIo, id: u64, error: String) {
-        if self.files.saves(id) {
+        if self.files.is_saving_snapshot(id) {
             return self.saving_failed(io, &error);
         }
         self.abort_snapshot(io, id, Some(error));
@@ -493,17 +493,17 @@ impl Replication {
 
     /// Grants a shard credit for `bytes` more bytes of a snapshot. The grant is sent at the end of the tick.
     pub(in crate::replication) fn grant_snapshot(&mut self, io: &mut ShardIo, id: u64, shard: usize, bytes: usize) {
-        if self.primary.granted_of != id {
-            self.grant(io);
-            self.primary.granted_of = id;
+        if self.primary.granted_snapshot != id {
+            self.flush_grants(io);
+            self.primary.granted_snapshot = id;
         }
         self.primary.granted.resize(io.shards(), 0);
         self.primary.granted[shard] += bytes;
     }
 
     /// Sends the accumulated snapshot credit to the shards, once per tick.
-    fn grant(&mut self, io: &mut ShardIo) {
-        let id = self.primary.granted_of;
+    fn flush_grants(&mut self, io: &mut ShardIo) {
+        let id = self.primary.granted_snapshot;
         for (shard, granted) in self.primary.granted.iter_mut().enumerate() {
             let bytes = std::mem::take(granted);
             if bytes > 0 {
@@ -523,7 +523,7 @@ impl Replication {
                 Err(error) => {
                     if let Action::SpoolWrite { spool, .. } = action {
                         let result = Err(error.to_string());
-                        self.tell_primary(io, Event::SpoolWritten { spool, result });
+                        self.drive_primary(io, Event::SpoolWritten { spool, result });
                     }
                     return;
                 }
@@ -541,12 +541,12 @@ impl Replication {
     /// Handles completions from the spool threads.
     pub fn on_spools(&mut self, io: &mut ShardIo) {
         let Some(spools) = &mut self.primary.spools else { return };
-        for done in spools.done() {
+        for done in spools.completions() {
             let event = match done {
-                Done::Written { spool, result } => Event::SpoolWritten { spool, result },
-                Done::Read { spool, link, result } => Event::SpoolRead { spool, link, result },
+                Completion::Written { spool, result } => Event::SpoolWritten { spool, result },
+                Completion::Read { spool, link, result } => Event::SpoolRead { spool, link, result },
             };
-            self.tell_primary(io, event);
+            self.drive_primary(io, event);
         }
     }
 }

@@ -43,7 +43,7 @@ impl Primary {
         }
         self.links.insert(id, link);
         self.start_snapshot(now_ms);
-        self.tell_good_replicas(now_ms);
+        self.report_good_replicas(now_ms);
     }
 
     fn read_request(&self, handshake: &ReplicaHandshake) -> Result<Request, String> {
@@ -76,10 +76,10 @@ impl Primary {
         info!("Replica {} asks for synchronization", link.display());
         if let Request::Psync { id, offset } = &request {
             match self.stream.can_continue(id, *offset) {
-                Ok(position) => return self.go_on(link, position),
+                Ok(position) => return self.accept_partial_resync(link, position),
                 Err(refusal) => {
                     self.log_refusal(link, id, *offset, &refusal);
-                    self.counters.sync_partial_err += u64::from(refusal != Refusal::Asked);
+                    self.counters.sync_partial_err += u64::from(refusal != Refusal::FullSyncRequested);
                 }
             }
         }
@@ -95,7 +95,7 @@ impl Primary {
     }
 
     /// Accepts a partial resync from `position`.
-    fn go_on(&mut self, link: &mut Link, position: u64) {
+    fn accept_partial_resync(&mut self, link: &mut Link, position: u64) {
         link.phase = Phase::Online;
         link.position = Some(position);
         if link.handshake.capabilities.psync2 {
@@ -121,7 +121,7 @@ impl Primary {
     fn send_empty(&mut self, link: &mut Link) {
         let offset = self.stream.offset();
         let id = self.stream.history().id();
-        if !link.old {
+        if !link.uses_sync {
             link.reply(&format!("+FULLRESYNC {id} {offset}\r\n"));
         }
         reply_empty(link, &self.header, id, offset);
@@ -136,7 +136,7 @@ impl Primary {
     fn log_refusal(&self, link: &Link, id: &[u8], asked: i64, refusal: &Refusal) {
         let name = link.display();
         match refusal {
-            Refusal::Asked => info!("Full resync requested by replica {name}"),
+            Refusal::FullSyncRequested => info!("Full resync requested by replica {name}"),
             Refusal::OtherId => {
                 let history = self.stream.history();
                 info!(

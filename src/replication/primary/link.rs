@@ -31,7 +31,7 @@ pub enum Phase {
     /// Waiting for the next snapshot.
     Waiting { since_ms: u64 },
     /// Its snapshot has been requested, or is being written to a file first.
-    Chosen,
+    AwaitingSnapshot,
     /// Receiving a snapshot as it is produced; `taken` bytes have been queued for sending.
     Snapshot { taken: u64 },
     /// Receiving a snapshot from a file.
@@ -54,14 +54,14 @@ enum Kind {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Flight {
+struct InFlightSend {
     kind: Kind,
     left: usize,
 }
 
 /// A message received from a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum ReplicaCommand {
     /// A newline: the replica is alive but busy.
     Alive,
     Ack {
@@ -71,9 +71,9 @@ pub enum Said {
     /// A command that is ignored.
     Nothing,
     /// The name of a command that a replica must not send.
-    Rogue(String),
+    Unexpected(String),
     /// A protocol error.
-    Broken(String),
+    ProtocolError(String),
 }
 
 pub struct Link {
@@ -81,7 +81,7 @@ pub struct Link {
     pub handshake: ReplicaHandshake,
     pub phase: Phase,
     /// The replica used SYNC, so it may never send acknowledgements.
-    pub old: bool,
+    pub uses_sync: bool,
     /// The offset up to which the stream has been queued for sending. The backlog keeps everything after it. `None`
     /// before the cut.
     pub position: Option<u64>,
@@ -100,7 +100,7 @@ pub struct Link {
     replies: Vec<u8>,
     /// Bytes read from the spool file and not yet sent.
     file_part: Option<bytes::Bytes>,
-    flight: Option<Flight>,
+    in_flight: Option<InFlightSend>,
     parser: Parser,
     input: Vec<u8>,
 }
@@ -111,7 +111,7 @@ impl Link {
             id,
             handshake,
             phase: Phase::Waiting { since_ms: now_ms },
-            old,
+            uses_sync: old,
             position: None,
             ack: 0,
             fsynced: 0,
@@ -122,7 +122,7 @@ impl Link {
             sent_bytes: 0,
             replies: Vec::new(),
             file_part: None,
-            flight: None,
+            in_flight: None,
             parser: Parser::default(),
             input: Vec::new(),
         }
@@ -159,7 +159,7 @@ impl Link {
 
     /// Returns the number of stream bytes not yet sent to the replica.
     pub fn pending(&self, end: u64) -> u64 {
-        let in_flight = self.flight.filter(|flight| flight.kind == Kind::Stream).map_or(0, |flight| flight.left);
+        let in_flight = self.in_flight.filter(|flight| flight.kind == Kind::Stream).map_or(0, |flight| flight.left);
         self.position.map_or(0, |position| end - position) + in_flight as u64
     }
 
@@ -169,7 +169,7 @@ impl Link {
             ip: self.ip().unwrap_or_default(),
             port: self.handshake.capabilities.listening_port,
             state: match self.phase {
-                Phase::Waiting { .. } | Phase::Chosen | Phase::Leaving => ReplicaState::Waiting,
+                Phase::Waiting { .. } | Phase::AwaitingSnapshot | Phase::Leaving => ReplicaState::Waiting,
                 Phase::Snapshot { .. } | Phase::File { .. } => ReplicaState::Sending,
                 Phase::Loading | Phase::Online => ReplicaState::Online,
             },
@@ -200,19 +200,19 @@ impl Link {
 
     /// Queues a keepalive newline for a waiting replica, unless earlier output is still pending.
     pub fn keep_alive(&mut self) {
-        if self.flight.is_none() && self.replies.is_empty() {
+        if self.in_flight.is_none() && self.replies.is_empty() {
             self.reply("\n");
         }
     }
 
     /// Whether all replies have been sent and no send is in flight.
-    pub fn is_silent(&self) -> bool {
-        self.flight.is_none() && self.replies.is_empty()
+    pub fn is_drained(&self) -> bool {
+        self.in_flight.is_none() && self.replies.is_empty()
     }
 
     /// Whether a send is in flight.
     pub fn is_sending(&self) -> bool {
-        self.flight.is_some()
+        self.in_flight.is_some()
     }
 
     /// Stores the requested part of the spool file.
@@ -224,7 +224,7 @@ impl Link {
     }
 
     /// Returns the offset and length of the next spool read, if one is needed, and marks it as requested.
-    pub fn wants_file(&mut self) -> Option<(u64, usize)> {
+    pub fn next_file_read(&mut self) -> Option<(u64, usize)> {
         let Phase::File { taken, len, asked, .. } = &mut self.phase else { return None };
         if *asked || self.file_part.is_some() || taken == len {
             return None;
@@ -236,12 +236,12 @@ impl Link {
     /// Fills `out` with the next output, taking the stream only up to `sendable`. Leaves it empty if there is nothing
     /// to send or a send is in flight.
     pub fn take(&mut self, stream: &Stream, sendable: u64, snapshot: Option<&Snapshot>, out: &mut Out) {
-        if self.flight.is_some() {
+        if self.in_flight.is_some() {
             return;
         }
         let kind = self.fill(stream, sendable, snapshot, out);
         if !out.is_empty() {
-            self.flight = Some(Flight { kind, left: out.len() });
+            self.in_flight = Some(InFlightSend { kind, left: out.len() });
         }
     }
 
@@ -273,7 +273,7 @@ impl Link {
                 }
                 Kind::Stream
             }
-            Phase::Waiting { .. } | Phase::Chosen | Phase::Loading | Phase::Leaving => Kind::Replies,
+            Phase::Waiting { .. } | Phase::AwaitingSnapshot | Phase::Loading | Phase::Leaving => Kind::Replies,
         }
     }
 
@@ -281,52 +281,52 @@ impl Link {
     pub fn sent(&mut self, bytes: usize, now_ms: u64) {
         self.active_ms = now_ms;
         self.sent_bytes += bytes as u64;
-        let Some(flight) = &mut self.flight else { return };
+        let Some(flight) = &mut self.in_flight else { return };
         debug_assert!(bytes <= flight.left);
         flight.left = flight.left.saturating_sub(bytes);
         if flight.kind == Kind::Snapshot {
             self.progress_ms = now_ms;
         }
         if flight.left == 0 {
-            self.flight = None;
+            self.in_flight = None;
         }
     }
 
     /// Whether the replica depends on the current snapshot.
     pub fn wants_snapshot(&self) -> bool {
-        matches!(self.phase, Phase::Chosen | Phase::Snapshot { .. })
+        matches!(self.phase, Phase::AwaitingSnapshot | Phase::Snapshot { .. })
     }
 
     /// Returns how many bytes of a diskless snapshot have been sent.
-    pub fn has_snapshot_to(&self) -> Option<u64> {
+    pub fn snapshot_bytes_sent(&self) -> Option<u64> {
         let Phase::Snapshot { taken } = self.phase else { return None };
-        let in_flight = self.flight.filter(|flight| flight.kind == Kind::Snapshot).map_or(0, |flight| flight.left);
+        let in_flight = self.in_flight.filter(|flight| flight.kind == Kind::Snapshot).map_or(0, |flight| flight.left);
         Some(taken - in_flight as u64)
     }
 
     /// Whether the whole spool file has been sent.
-    pub fn has_file(&self) -> bool {
-        matches!(self.phase, Phase::File { taken, len, .. } if taken == len) && self.is_silent()
+    pub fn has_sent_file(&self) -> bool {
+        matches!(self.phase, Phase::File { taken, len, .. } if taken == len) && self.is_drained()
     }
 
     // Input
 
     /// Parses received bytes and passes each message to `on_command` until it returns false.
-    pub fn received(&mut self, bytes: &[u8], now_ms: u64, mut on_command: impl FnMut(&mut Link, Said) -> bool) {
+    pub fn received(&mut self, bytes: &[u8], now_ms: u64, mut on_command: impl FnMut(&mut Link, ReplicaCommand) -> bool) {
         self.active_ms = now_ms;
         self.input.extend_from_slice(bytes);
         let input = std::mem::take(&mut self.input);
         let mut at = 0;
         while at < input.len() {
             let (consumed, said) = match self.parser.parse(&input[at..], &LIMITS) {
-                Ok(Parsed::Nothing { consumed }) => (consumed, Said::Alive),
-                Ok(Parsed::Command { consumed }) => (consumed, said(&self.parser.args(&input[at..]))),
+                Ok(Parsed::Nothing { consumed }) => (consumed, ReplicaCommand::Alive),
+                Ok(Parsed::Command { consumed }) => (consumed, classify(&self.parser.args(&input[at..]))),
                 Ok(Parsed::Incomplete) if input.len() - at <= MAX_INPUT_BYTES => break,
-                Ok(Parsed::Incomplete | Parsed::Large { .. }) => (0, Said::Broken("command too long".into())),
-                Err(error) => (0, Said::Broken(error.to_string())),
+                Ok(Parsed::Incomplete | Parsed::Large { .. }) => (0, ReplicaCommand::ProtocolError("command too long".into())),
+                Err(error) => (0, ReplicaCommand::ProtocolError(error.to_string())),
             };
             at += consumed;
-            let over = matches!(said, Said::Broken(_));
+            let over = matches!(said, ReplicaCommand::ProtocolError(_));
             if !on_command(self, said) || over {
                 return;
             }
@@ -337,22 +337,22 @@ impl Link {
 }
 
 /// Classifies a replica's command.
-fn said(args: &Args<'_>) -> Said {
+fn classify(args: &Args<'_>) -> ReplicaCommand {
     if args.is(0, "sync") || args.is(0, "psync") {
-        return Said::Nothing; // Redis also ignores these from an existing replica
+        return ReplicaCommand::Nothing; // Redis also ignores these from an existing replica
     }
-    let rogue = || Said::Rogue(String::from_utf8_lossy(&args.get(0)[..args.get(0).len().min(64)]).into_owned());
+    let rogue = || ReplicaCommand::Unexpected(String::from_utf8_lossy(&args.get(0)[..args.get(0).len().min(64)]).into_owned());
     if !args.is(0, "replconf") || args.len() < 3 || args.len().is_multiple_of(2) {
         return rogue();
     }
     if args.is(1, "getack") {
-        return Said::Nothing;
+        return ReplicaCommand::Nothing;
     }
     if !args.is(1, "ack") {
         return rogue();
     }
     let offset = |i: usize| args.opt(i).and_then(parse_i64).and_then(|offset| u64::try_from(offset).ok());
-    let Some(acknowledged) = offset(2) else { return Said::Nothing };
+    let Some(acknowledged) = offset(2) else { return ReplicaCommand::Nothing };
     let fsynced = if args.len() > 4 && args.is(3, "fack") { offset(4) } else { None };
-    Said::Ack { offset: acknowledged, fsynced }
+    ReplicaCommand::Ack { offset: acknowledged, fsynced }
 }

@@ -32,7 +32,7 @@ use tracing::{info, warn};
 
 pub use event::{Action, Event, LinkId, Reason, ReplicaHandshake, Settings};
 use failover::{Failover, Successor};
-use link::{Link, Phase, Said};
+use link::{Link, Phase, ReplicaCommand};
 use wait::Waits;
 
 use crate::commands::replication::FailoverRequest;
@@ -86,21 +86,21 @@ pub struct Primary {
     wants_acks: bool,
     counters: Counters,
     /// The time since which there have been no replicas.
-    alone_since_ms: u64,
+    no_replicas_since_ms: u64,
     pinged_ms: u64,
     kept_alive_ms: u64,
     /// The count last reported with [`Action::GoodReplicas`].
     good_replicas: usize,
     /// The shards are turning their logs off.
-    turning_off: bool,
+    is_log_turning_off: bool,
     /// The state of the snapshot for a file, if any.
     saving: saving::Saving,
     /// See [`Primary::saved_to`].
-    file_counts: bool,
+    is_file_recoverable: bool,
     /// The offset up to which the stream may be sent to replicas.
     sendable: u64,
     /// The node is shutting down, so nothing more is added to the stream.
-    ends: bool,
+    is_shutting_down: bool,
     /// Nothing is added to the stream for now, so that a replica can reach its end for a cluster failover.
     pub is_paused: bool,
     failover: Failover,
@@ -126,15 +126,15 @@ impl Primary {
             waits: Waits::default(),
             wants_acks: false,
             counters: Counters::default(),
-            alone_since_ms: now_ms,
+            no_replicas_since_ms: now_ms,
             pinged_ms: now_ms,
             kept_alive_ms: now_ms,
             good_replicas: 0,
-            turning_off: false,
+            is_log_turning_off: false,
             saving: saving::Saving::default(),
-            file_counts: false,
+            is_file_recoverable: false,
             sendable: u64::MAX,
-            ends: false,
+            is_shutting_down: false,
             is_paused: false,
             failover: Failover::None,
             successor: None,
@@ -148,7 +148,7 @@ impl Primary {
         self.stream.set_backlog_bytes(settings.backlog_bytes);
         self.settings = settings;
         // A new `min-replicas-max-lag` must apply to the very next write.
-        self.tell_good_replicas(now_ms);
+        self.report_good_replicas(now_ms);
     }
 
     /// Returns the pending actions. Call it after each [`Primary::handle`] and [`Primary::flush`].
@@ -210,7 +210,7 @@ impl Primary {
             Event::Joined { link, handshake } => self.join(link, *handshake, now_ms),
             Event::Received { link, bytes } => self.received(link, bytes, now_ms),
             Event::Sent { link, bytes } => self.sent(link, bytes, now_ms),
-            Event::Closed { link } => self.lost(link, now_ms),
+            Event::Closed { link } => self.on_link_closed(link, now_ms),
             Event::Log(batch) => self.log(batch, now_ms),
             Event::Stream(bytes) => self.stream.append(bytes),
             Event::Cut { snapshot, at, header } => self.cut(snapshot, at, header, now_ms),
@@ -219,7 +219,7 @@ impl Primary {
             Event::SpoolWritten { spool, result } => self.spool_written(spool, result, now_ms),
             Event::SpoolRead { spool, link, result } => self.spool_read(spool, link, result, now_ms),
             Event::LogIsOff => {
-                self.turning_off = false;
+                self.is_log_turning_off = false;
                 self.start_snapshot(now_ms);
             }
             Event::Wait { who, replicas, place, target, deadline_ms } => {
@@ -270,7 +270,7 @@ impl Primary {
                 self.actions.push(Action::Send { link: link.id, out: std::mem::replace(&mut out, next) });
             }
             if let Phase::File { spool, .. } = link.phase
-                && let Some((offset, len)) = link.wants_file()
+                && let Some((offset, len)) = link.next_file_read()
             {
                 self.actions.push(Action::SpoolRead { spool, link: link.id, offset, len });
             }
@@ -322,7 +322,7 @@ impl Primary {
             );
         }
         self.drop_all(Reason::Resync, now_ms);
-        self.alone_since_ms = now_ms;
+        self.no_replicas_since_ms = now_ms;
         if let Some((link, mut handshake)) = self.successor.take() {
             // The promotion is done, so drop the FAILOVER argument and admit it as an ordinary replica.
             handshake.request = handshake.request.args().iter_from(0).take(3).collect();
@@ -342,12 +342,12 @@ impl Primary {
         let Some(mut link) = self.links.remove(&id) else { return };
         let mut bad = None;
         link.received(bytes, now_ms, |link, said| match said {
-            Said::Alive => {
+            ReplicaCommand::Alive => {
                 link.ack_ms = now_ms;
                 true
             }
-            Said::Nothing => true,
-            Said::Ack { offset, fsynced } => {
+            ReplicaCommand::Nothing => true,
+            ReplicaCommand::Ack { offset, fsynced } => {
                 link.ack = link.ack.max(offset);
                 link.fsynced = link.fsynced.max(fsynced.unwrap_or(0));
                 link.ack_ms = now_ms;
@@ -356,11 +356,11 @@ impl Primary {
                 }
                 true
             }
-            Said::Rogue(command) => {
+            ReplicaCommand::Unexpected(command) => {
                 bad = Some(format!("Replica generated a reply to command '{command}'"));
                 false
             }
-            Said::Broken(error) => {
+            ReplicaCommand::ProtocolError(error) => {
                 bad = Some(format!("Protocol error from replica: {error}"));
                 false
             }
@@ -379,8 +379,8 @@ impl Primary {
         self.counters.output_bytes += bytes as u64;
         match link.phase {
             Phase::Snapshot { .. } => self.snapshot_sent(now_ms),
-            Phase::File { .. } if link.has_file() => self.file_sent(id, now_ms),
-            Phase::Leaving if link.is_silent() => self.close(id, Reason::Done, now_ms),
+            Phase::File { .. } if link.has_sent_file() => self.file_sent(id, now_ms),
+            Phase::Leaving if link.is_drained() => self.close(id, Reason::Done, now_ms),
             _ => {}
         }
     }
@@ -394,23 +394,23 @@ impl Primary {
     pub(super) fn close(&mut self, id: LinkId, reason: Reason, now_ms: u64) {
         if self.links.contains_key(&id) {
             self.actions.push(Action::Close { link: id, reason });
-            self.lost(id, now_ms);
+            self.on_link_closed(id, now_ms);
         }
     }
 
     /// Cleans up after a link has closed.
-    fn lost(&mut self, id: LinkId, now_ms: u64) {
+    fn on_link_closed(&mut self, id: LinkId, now_ms: u64) {
         self.successor.take_if(|(successor, _)| *successor == id);
         let Some(link) = self.links.remove(&id) else { return };
         if self.links.is_empty() {
             self.stream.update_follower(&mut self.replicas_follower, None);
-            self.alone_since_ms = now_ms;
+            self.no_replicas_since_ms = now_ms;
         }
         if let Phase::File { spool, .. } = link.phase {
             self.spool_left(spool);
         }
-        self.snapshot_lost(now_ms);
-        self.tell_good_replicas(now_ms);
+        self.on_snapshot_reader_closed(now_ms);
+        self.report_good_replicas(now_ms);
         // A wait for all replicas may be satisfied by the remaining ones.
         self.answer_waits();
     }
@@ -444,13 +444,13 @@ impl Primary {
         self.tend_failover(now_ms);
         self.free_backlog(now_ms);
         self.start_snapshot(now_ms);
-        self.end_waits(now_ms);
-        self.tell_good_replicas(now_ms);
+        self.expire_waits(now_ms);
+        self.report_good_replicas(now_ms);
     }
 
     /// Whether PING and GETACK may be appended. During a failover they would move the offset that a replica must reach.
     fn may_add_to_stream(&self) -> bool {
-        let stands_still = self.failover != Failover::None || self.is_paused || self.ends;
+        let stands_still = self.failover != Failover::None || self.is_paused || self.is_shutting_down;
         self.role == Role::Primary && !stands_still && !self.links.is_empty()
     }
 
@@ -458,7 +458,7 @@ impl Primary {
     /// offset.
     fn keep_alive(&mut self) {
         for link in self.links.values_mut() {
-            if matches!(link.phase, Phase::Waiting { .. } | Phase::Chosen) {
+            if matches!(link.phase, Phase::Waiting { .. } | Phase::AwaitingSnapshot) {
                 link.keep_alive();
             }
         }
@@ -469,7 +469,7 @@ impl Primary {
         let mut late = Vec::new();
         for link in self.links.values() {
             let what = match link.phase {
-                Phase::Online | Phase::Loading if !link.old && now_ms - link.ack_ms > timeout_ms => "streaming sync",
+                Phase::Online | Phase::Loading if !link.uses_sync && now_ms - link.ack_ms > timeout_ms => "streaming sync",
                 Phase::Snapshot { .. } | Phase::File { .. }
                     if link.is_sending() && now_ms - link.progress_ms > timeout_ms =>
                 {
@@ -492,17 +492,17 @@ impl Primary {
             || ttl_s == 0
             || self.stream.is_followed()
             || self.stream.backlog().is_none()
-            || now_ms - self.alone_since_ms <= ttl_s * 1000
+            || now_ms - self.no_replicas_since_ms <= ttl_s * 1000
         {
             return;
         }
         self.stream.free();
-        self.turning_off = true;
+        self.is_log_turning_off = true;
         self.actions.push(Action::TurnLogOff);
         info!("Replication backlog freed after {ttl_s} seconds without connected replicas.");
     }
 
-    fn tell_good_replicas(&mut self, now_ms: u64) {
+    fn report_good_replicas(&mut self, now_ms: u64) {
         let max_lag_s = self.settings.min_replicas_max_lag_s;
         let good = self.links.values().filter(|link| link.is_online() && link.lag_s(now_ms) <= max_lag_s).count();
         if good != self.good_replicas {

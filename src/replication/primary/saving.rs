@@ -28,7 +28,7 @@ impl Primary {
     /// Whether a snapshot for a file can start. If not, [`Action::MaySave`] reports when it can.
     pub fn may_save(&self) -> bool {
         let is_leaving = matches!(self.role, Role::Leaving { .. });
-        self.snapshot.is_none() && !self.saving.is_on() && !self.turning_off && !is_leaving
+        self.snapshot.is_none() && !self.saving.is_on() && !self.is_log_turning_off && !is_leaving
     }
 
     /// Registers a snapshot for a file and returns its ID. With `in_stream`, its stream offset will be determined.
@@ -60,13 +60,13 @@ impl Primary {
     /// Ends the snapshot for a file, successful or not.
     pub fn end_saving(&mut self, now_ms: u64) {
         if std::mem::take(&mut self.saving).awaits_cut() {
-            self.stream.no_cut();
+            self.stream.cancel_cut();
         }
         self.start_snapshot(now_ms);
     }
 
     /// Starts the next snapshot for replicas, or allows one for a file, after a snapshot for replicas has ended.
-    pub(super) fn next_turn(&mut self, now_ms: u64) {
+    pub(super) fn start_next_snapshot(&mut self, now_ms: u64) {
         self.start_snapshot(now_ms);
         if self.may_save() {
             self.actions.push(Action::MaySave);
@@ -74,27 +74,27 @@ impl Primary {
     }
 
     /// Ends the stream for shutdown, and closes the links that are not online yet.
-    pub fn end(&mut self, now_ms: u64) {
-        self.ends = true;
+    pub fn begin_shutdown(&mut self, now_ms: u64) {
+        self.is_shutting_down = true;
         self.drop_joining(now_ms);
     }
 
     /// Reverts [`Primary::begin_shutdown`].
-    pub fn stay(&mut self) {
-        self.ends = false;
+    pub fn cancel_shutdown(&mut self) {
+        self.is_shutting_down = false;
     }
 
     /// Records that the append-only file is synced up to `position`, or with `None` that there is no file.
     /// `is_recoverable` means that a restart would load it.
     pub fn saved_to(&mut self, position: Option<u64>, is_recoverable: bool) {
         self.stream.update_follower(&mut self.file_follower, position);
-        self.file_counts = is_recoverable;
+        self.is_file_recoverable = is_recoverable;
         self.answer_waits();
     }
 
     /// Returns the offset up to which the data would survive a restart.
     pub fn on_disk(&self) -> Option<u64> {
-        self.file_follower.as_ref().filter(|_| self.file_counts).map(|follower| self.stream.position(follower))
+        self.file_follower.as_ref().filter(|_| self.is_file_recoverable).map(|follower| self.stream.position(follower))
     }
 
     /// Limits the stream sent to replicas. Beyond `position` they would be ahead of this node after a crash, and could

@@ -28,7 +28,7 @@ enum Job {
 }
 
 /// A completed job of a spool thread.
-pub enum Done {
+pub enum Completion {
     Written { spool: u64, result: Result<usize, String> },
     Read { spool: u64, link: LinkId, result: Result<Bytes, String> },
 }
@@ -36,8 +36,8 @@ pub enum Done {
 /// The spool files, by snapshot ID.
 pub struct Spools {
     files: HashMap<u64, Sender<Job>>,
-    sender: Sender<Done>,
-    receiver: Receiver<Done>,
+    sender: Sender<Completion>,
+    receiver: Receiver<Completion>,
     /// Readable when a job has completed.
     signal: Arc<Signal>,
 }
@@ -77,14 +77,14 @@ impl Spools {
     }
 
     pub fn write(&mut self, spool: u64, bytes: Bytes) {
-        self.give(spool, Job::Write(bytes));
+        self.submit(spool, Job::Write(bytes));
     }
 
     pub fn read(&mut self, spool: u64, link: LinkId, offset: u64, len: usize) {
-        self.give(spool, Job::Read { link, offset, len });
+        self.submit(spool, Job::Read { link, offset, len });
     }
 
-    fn give(&mut self, spool: u64, job: Job) {
+    fn submit(&mut self, spool: u64, job: Job) {
         let Some(jobs) = self.files.get(&spool) else { return };
         if jobs.send(job).is_err() {
             self.fail(spool, "its thread has ended");
@@ -93,7 +93,7 @@ impl Spools {
 
     fn fail(&mut self, spool: u64, error: &str) {
         // Cannot fail, because `self` owns the receiver.
-        let _ = self.sender.send(Done::Written { spool, result: Err(error.to_owned()) });
+        let _ = self.sender.send(Completion::Written { spool, result: Err(error.to_owned()) });
         self.signal.raise();
     }
 
@@ -103,7 +103,7 @@ impl Spools {
     }
 
     /// Returns the jobs completed since the last call.
-    pub fn done(&mut self) -> Vec<Done> {
+    pub fn completions(&mut self) -> Vec<Completion> {
         self.signal.take();
         self.receiver.try_iter().collect()
     }
@@ -116,16 +116,16 @@ fn create(spool: u64) -> io::Result<File> {
     Ok(file)
 }
 
-fn run(spool: u64, file: &io::Result<File>, job: Job) -> Done {
+fn run(spool: u64, file: &io::Result<File>, job: Job) -> Completion {
     match job {
         Job::Write(bytes) => {
             let result = with(file, |mut file| file.write_all(&bytes)).map(|()| bytes.len());
-            Done::Written { spool, result }
+            Completion::Written { spool, result }
         }
         Job::Read { link, offset, len } => {
             let mut part = vec![0; len];
             let result = with(file, |file| file.read_exact_at(&mut part, offset)).map(|()| part.into());
-            Done::Read { spool, link, result }
+            Completion::Read { spool, link, result }
         }
     }
 }

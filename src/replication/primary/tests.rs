@@ -77,7 +77,7 @@ impl World {
         }
     }
 
-    fn tell(&mut self, event: Event<'_>) {
+    fn deliver(&mut self, event: Event<'_>) {
         self.machine.handle(event, self.now_ms);
         self.settle();
     }
@@ -137,18 +137,18 @@ impl World {
             Action::PauseWrites => self.paused = true,
             Action::ResumeWrites => self.paused = false,
             Action::FollowTarget { host, port } => self.follows.push(Some((host, port))),
-            Action::FollowNobody => {
+            Action::RevertToPrimary => {
                 self.follows.push(None);
                 self.paused = false;
             }
         }
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance_time(&mut self, ms: u64) {
         let until = self.now_ms + ms;
         while self.now_ms < until {
             self.now_ms = until.min(self.now_ms + 100);
-            self.tell(Event::Tick);
+            self.deliver(Event::Tick);
         }
     }
 
@@ -158,21 +158,21 @@ impl World {
         let peer = Some(([127, 0, 0, 1], 40000).into());
         let request: OwnedArgs = request.iter().collect();
         let handshake = ReplicaHandshake { capabilities, request, peer, ..ReplicaHandshake::default() };
-        self.tell(Event::Joined { link, handshake: Box::new(handshake) });
+        self.deliver(Event::Joined { link, handshake: Box::new(handshake) });
     }
 
     fn join(&mut self, link: LinkId) {
         self.join_as(link, capabilities(), &["PSYNC", "?", "-1"]);
     }
 
-    fn hear(&mut self, link: LinkId, bytes: &[u8]) {
-        self.tell(Event::Received { link, bytes });
+    fn receive(&mut self, link: LinkId, bytes: &[u8]) {
+        self.deliver(Event::Received { link, bytes });
     }
 
     fn ack(&mut self, link: LinkId, offset: u64) {
         let digits = offset.to_string();
         let text = format!("*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n${}\r\n{digits}\r\n", digits.len());
-        self.hear(link, text.as_bytes());
+        self.receive(link, text.as_bytes());
     }
 
     fn stall(&mut self, link: LinkId) {
@@ -182,7 +182,7 @@ impl World {
     /// Lets a stalled peer read `bytes` of the send in flight.
     fn read(&mut self, link: LinkId, bytes: usize) {
         *self.stalled.get_mut(&link).expect("stalled") -= bytes;
-        self.tell(Event::Sent { link, bytes });
+        self.deliver(Event::Sent { link, bytes });
     }
 
     /// Returns the bytes sent since the last call.
@@ -206,26 +206,26 @@ impl World {
 
     fn write(&mut self, db: usize, words: &[&str]) {
         let batch = self.batch(db, words);
-        self.tell(Event::Log(batch));
+        self.deliver(Event::Log(batch));
     }
 
     fn cut(&mut self) {
         let snapshot = self.snapshots.last().expect("asked for").0;
         let at = CutAt::Number(self.next_number);
-        self.tell(Event::Cut { snapshot, at, header: header() });
+        self.deliver(Event::Cut { snapshot, at, header: header() });
     }
 
     fn chunk(&mut self, shard: usize, data: &[u8], last: bool) {
         let id = self.snapshots.last().expect("asked for").0;
         let data = Bytes::copy_from_slice(data);
-        self.tell(Event::Chunk(Box::new(Chunk { id, shard, db: 0, records: 1, open: false, data, last })));
+        self.deliver(Event::Chunk(Box::new(Chunk { id, shard, db: 0, records: 1, open: false, data, last })));
     }
 
     /// Delivers a chunk whose last record continues in the shard's next chunk.
     fn open_chunk(&mut self, shard: usize, data: &[u8]) {
         let id = self.snapshots.last().expect("asked for").0;
         let data = Bytes::copy_from_slice(data);
-        self.tell(Event::Chunk(Box::new(Chunk { id, shard, db: 0, records: 1, open: true, data, last: false })));
+        self.deliver(Event::Chunk(Box::new(Chunk { id, shard, db: 0, records: 1, open: true, data, last: false })));
     }
 
     fn whole_snapshot(&mut self) {
@@ -348,7 +348,7 @@ fn a_replica_gets_a_snapshot_and_then_the_stream_from_its_cut_on() {
 }
 
 #[test]
-fn the_cut_is_found_whatever_comes_before_it_is_told() {
+fn the_cut_is_found_whichever_batches_arrive_first() {
     let mut world = World::new(settings());
     world.online(1);
     let first = world.offset();
@@ -356,14 +356,14 @@ fn the_cut_is_found_whatever_comes_before_it_is_told() {
     // Batches 0 and 1 precede the cut, 2 and 3 follow it, and all arrive out of order.
     let batches: Vec<_> = ["a", "b", "c", "d"].iter().map(|key| world.batch(0, &["DEL", key])).collect();
     let [a, b, c, d] = batches.try_into().expect("four");
-    world.tell(Event::Log(c));
-    world.tell(Event::Log(a));
+    world.deliver(Event::Log(c));
+    world.deliver(Event::Log(a));
     let (snapshot, at) = (world.snapshots[1].0, CutAt::Number(2));
-    world.tell(Event::Cut { snapshot, at, header: header() });
+    world.deliver(Event::Cut { snapshot, at, header: header() });
     world.chunk(0, b"", true);
     assert_eq!(world.take_text(2), "", "the place of the cut is not known yet");
-    world.tell(Event::Log(d));
-    world.tell(Event::Log(b));
+    world.deliver(Event::Log(d));
+    world.deliver(Event::Log(b));
     world.chunk(1, b"", true);
     let stream = world.take_text(1);
     let cut = stream.find(&(select("0") + &command(&["DEL", "c"]))).expect("a SELECT follows the cut");
@@ -383,7 +383,7 @@ fn the_cut_is_found_among_batches_that_are_already_in_the_stream() {
         world.write(0, &["DEL", key]);
     }
     let (snapshot, at) = (world.snapshots[1].0, CutAt::Number(1));
-    world.tell(Event::Cut { snapshot, at, header: header() });
+    world.deliver(Event::Cut { snapshot, at, header: header() });
     (0..SHARDS).for_each(|shard| world.chunk(shard, b"", true));
     let stream = world.take_text(1);
     let cut = (select("0") + &command(&["DEL", "a"])).len();
@@ -393,12 +393,12 @@ fn the_cut_is_found_among_batches_that_are_already_in_the_stream() {
 }
 
 #[test]
-fn a_replica_that_comes_back_goes_on_where_it_was() {
+fn a_reconnecting_replica_resumes_at_its_offset() {
     let mut world = World::new(settings());
     world.online(1);
     world.write(2, &["SET", "x", "1"]);
     let (id, position) = (world.id(), world.offset());
-    world.tell(Event::Closed { link: 1 });
+    world.deliver(Event::Closed { link: 1 });
     world.write(2, &["SET", "y", "2"]);
     let asked = (position + 1).to_string();
     world.join_as(2, capabilities(), &["psync", &id.to_uppercase(), &asked]);
@@ -416,7 +416,7 @@ fn a_replica_that_comes_back_goes_on_where_it_was() {
 }
 
 #[test]
-fn a_replica_that_cannot_go_on_gets_a_snapshot() {
+fn a_replica_that_cannot_resume_gets_a_snapshot() {
     let mut world = World::new(Settings { backlog_bytes: 16 << 10, ..settings() });
     world.online(1);
     let id = world.id();
@@ -437,7 +437,7 @@ fn a_replica_that_cannot_go_on_gets_a_snapshot() {
 }
 
 #[test]
-fn a_slow_replica_keeps_its_part_of_the_stream_and_nothing_is_lost_to_it() {
+fn a_slow_replica_loses_no_stream_bytes() {
     let mut world = World::new(Settings { backlog_bytes: 16 << 10, ..settings() });
     world.online(1);
     world.stall(1);
@@ -459,15 +459,15 @@ fn a_slow_replica_keeps_its_part_of_the_stream_and_nothing_is_lost_to_it() {
 fn replicas_that_come_in_time_share_a_snapshot_and_others_wait_for_the_next() {
     let mut world = World::new(Settings { diskless_delay_s: 5, ..settings() });
     world.join(1);
-    world.pass(3000);
+    world.advance_time(3000);
     world.join(2);
     assert_eq!(world.snapshots, []);
     assert_eq!(world.take_text(1), "\n\n\n", "a sign of life each second");
-    world.pass(2000);
+    world.advance_time(2000);
     assert_eq!(world.snapshots.len(), 1);
     world.cut();
     world.join(3);
-    world.pass(10_000);
+    world.advance_time(10_000);
     assert_eq!(world.snapshots.len(), 1);
     let waiting = world.take_text(3);
     assert!(waiting.len() >= 9 && waiting.bytes().all(|byte| byte == b'\n'), "{waiting:?}");
@@ -484,7 +484,7 @@ fn replicas_that_come_in_time_share_a_snapshot_and_others_wait_for_the_next() {
 }
 
 #[test]
-fn a_snapshot_begins_at_once_when_as_many_as_are_expected_wait() {
+fn a_snapshot_starts_once_the_expected_replicas_are_waiting() {
     let mut world = World::new(Settings { diskless_delay_s: 50, diskless_max_replicas: 2, ..settings() });
     world.join(1);
     assert_eq!(world.snapshots.len(), 0);
@@ -493,7 +493,7 @@ fn a_snapshot_begins_at_once_when_as_many_as_are_expected_wait() {
 }
 
 #[test]
-fn frames_are_for_those_who_all_understand_them() {
+fn frames_are_used_only_if_all_replicas_support_them() {
     let mut world = World::new(Settings { diskless_delay_s: 50, diskless_max_replicas: 2, ..settings() });
     let basalt = || ReplicaCapabilities { frames: true, ..capabilities() };
     world.join_as(1, basalt(), &["PSYNC", "?", "-1"]);
@@ -534,39 +534,39 @@ fn the_slowest_replica_governs_how_fast_shards_may_send() {
     // When the slow replica disconnects, the others continue.
     world.chunk(1, &record(b'b'), false);
     assert_eq!(world.granted.get(&1), None);
-    world.tell(Event::Closed { link: 2 });
+    world.deliver(Event::Closed { link: 2 });
     assert_eq!(world.granted.get(&1), Some(&5));
 }
 
 #[test]
-fn a_snapshot_that_nobody_wants_any_more_is_called_off_before_the_next() {
+fn an_unneeded_snapshot_is_aborted_before_the_next_starts() {
     let mut world = World::new(settings());
     world.join(1);
     world.cut();
     world.chunk(0, &record(b'a'), false);
-    world.tell(Event::Closed { link: 1 });
+    world.deliver(Event::Closed { link: 1 });
     assert_eq!(world.aborted, BTreeSet::from([1]));
     world.join(2);
     world.chunk(0, &record(b'b'), true);
     assert_eq!(world.snapshots.len(), 1, "the shards are not through with the first");
-    world.tell(Event::SnapshotOver { snapshot: 1, error: None });
+    world.deliver(Event::SnapshotOver { snapshot: 1, error: None });
     assert_eq!(world.snapshots.len(), 2);
     world.whole_snapshot();
     check_full_sync(&world.take(2), &world.id(), 0);
 }
 
 #[test]
-fn a_snapshot_that_is_called_off_before_its_cut_leaves_no_backlog_unless_it_was_cut() {
+fn an_aborted_snapshot_leaves_a_backlog_only_if_it_was_cut() {
     let mut world = World::new(settings());
     world.join(1);
-    world.tell(Event::Closed { link: 1 });
-    world.tell(Event::SnapshotOver { snapshot: 1, error: None });
+    world.deliver(Event::Closed { link: 1 });
+    world.deliver(Event::SnapshotOver { snapshot: 1, error: None });
     assert!(world.machine.backlog_status().is_none());
     world.join(2);
-    world.tell(Event::Closed { link: 2 });
+    world.deliver(Event::Closed { link: 2 });
     world.cut();
     world.write(0, &["DEL", "a"]);
-    world.tell(Event::SnapshotOver { snapshot: 2, error: None });
+    world.deliver(Event::SnapshotOver { snapshot: 2, error: None });
     let backlog = world.machine.backlog_status().expect("the log is on");
     assert_eq!(backlog.length, (select("0") + &command(&["DEL", "a"])).len() as u64);
     world.join_as(3, capabilities(), &["PSYNC", &world.id(), "1"]);
@@ -574,23 +574,23 @@ fn a_snapshot_that_is_called_off_before_its_cut_leaves_no_backlog_unless_it_was_
 }
 
 #[test]
-fn a_snapshot_that_fails_is_told_to_those_who_wait_and_closes_those_who_have_a_part() {
+fn a_failed_snapshot_notifies_waiting_replicas_and_closes_receiving_ones() {
     let mut world = World::new(settings());
     world.join(1);
-    world.tell(Event::SnapshotOver { snapshot: 1, error: Some("no memory".into()) });
+    world.deliver(Event::SnapshotOver { snapshot: 1, error: Some("no memory".into()) });
     assert_eq!(world.take_text(1), "-ERR BGSAVE failed, replication can't continue\r\n");
     assert_eq!(world.closed[&1], Reason::Done);
     world.join(2);
     world.cut();
     world.chunk(0, &record(b'a'), false);
-    world.tell(Event::SnapshotOver { snapshot: 2, error: Some("no memory".into()) });
+    world.deliver(Event::SnapshotOver { snapshot: 2, error: Some("no memory".into()) });
     assert_eq!(world.closed[&2], Reason::SnapshotFailed);
     world.online(3);
     assert_eq!(world.state(3), ReplicaState::Online);
 }
 
 #[test]
-fn who_needs_the_length_first_gets_the_snapshot_through_a_file() {
+fn a_replica_without_eof_support_gets_the_snapshot_through_a_file() {
     let mut world = World::new(Settings { diskless_delay_s: 50, ..settings() });
     world.join(1);
     world.join_as(2, ReplicaCapabilities::default(), &["SYNC"]);
@@ -598,7 +598,7 @@ fn who_needs_the_length_first_gets_the_snapshot_through_a_file() {
     assert_eq!(world.snapshots, [(1, SnapshotFormat::Rdb)]);
     world.cut();
     world.chunk(0, &record(b'a'), true);
-    world.pass(1000);
+    world.advance_time(1000);
     assert_eq!(world.take_text(1), format!("+FULLRESYNC {} 0\r\n\n", world.id()));
     assert_eq!(world.granted, BTreeMap::from([(0, 5)]), "what is in the file counts as taken");
     world.write(0, &["DEL", "a"]);
@@ -624,14 +624,14 @@ fn a_file_that_cannot_be_written_ends_the_snapshot() {
     let mut world = World::new(Settings { diskless: false, ..settings() });
     world.join(1);
     world.cut();
-    world.tell(Event::SpoolWritten { spool: 1, result: Err("No space left on device".into()) });
+    world.deliver(Event::SpoolWritten { spool: 1, result: Err("No space left on device".into()) });
     assert_eq!(world.closed[&1], Reason::SnapshotFailed);
     assert!(world.files.is_empty());
     assert_eq!(world.aborted, BTreeSet::from([1]));
 }
 
 #[test]
-fn who_wants_the_snapshot_only_gets_nothing_else() {
+fn an_rdb_only_replica_gets_no_stream() {
     let mut world = World::new(settings());
     world.join_as(1, ReplicaCapabilities { rdb_only: true, ..capabilities() }, &["PSYNC", "?", "-1"]);
     world.whole_snapshot();
@@ -648,7 +648,7 @@ fn who_wants_the_snapshot_only_gets_nothing_else() {
 }
 
 #[test]
-fn who_wants_the_stream_only_begins_it_if_there_is_none() {
+fn a_stream_only_replica_starts_the_stream_if_needed() {
     let mut world = World::new(settings());
     world.join_as(1, ReplicaCapabilities { filtered: true, ..capabilities() }, &["SYNC"]);
     assert_eq!(world.take(1), b"", "there is no place in the stream yet");
@@ -672,30 +672,30 @@ fn replicas_that_do_not_acknowledge_are_closed_after_the_timeout() {
     world.stall(3);
     world.chunk(0, &record(b'a'), false);
     for _ in 0..3 {
-        world.pass(4000);
+        world.advance_time(4000);
         world.ack(1, 0);
     }
     assert_eq!(world.closed, BTreeMap::from([(2, Reason::TimedOut), (3, Reason::TimedOut)]));
     // A newline also resets the timeout.
     for _ in 0..3 {
-        world.pass(4000);
-        world.hear(1, b"\n");
+        world.advance_time(4000);
+        world.receive(1, b"\n");
     }
     assert_eq!(world.closed.len(), 2);
     assert_eq!(world.good, 1);
 }
 
 #[test]
-fn a_replica_that_has_all_there_is_of_a_snapshot_is_not_late() {
+fn a_replica_waiting_for_more_snapshot_data_does_not_time_out() {
     let mut world = World::new(Settings { timeout_s: 10, ..settings() });
     world.join(1);
     world.cut();
-    world.pass(60_000);
+    world.advance_time(60_000);
     world.stall(1);
     world.chunk(0, &record(b'a'), false);
-    world.pass(9_000);
+    world.advance_time(9_000);
     assert!(world.closed.is_empty());
-    world.pass(2_000);
+    world.advance_time(2_000);
     assert_eq!(world.closed[&1], Reason::TimedOut);
 }
 
@@ -715,16 +715,16 @@ fn a_replica_above_the_hard_limit_is_closed_at_once_and_above_the_soft_one_later
         }
     };
     write(&mut world, 60_000);
-    world.pass(2_000);
+    world.advance_time(2_000);
     // The second replica catches up, which resets its soft-limit timer.
     while world.stalled[&2] > 0 {
         let bytes = world.stalled[&2];
         world.read(2, bytes);
     }
     write(&mut world, 20_000);
-    world.pass(1_000);
+    world.advance_time(1_000);
     assert!(world.closed.is_empty());
-    world.pass(200);
+    world.advance_time(200);
     assert_eq!(world.closed, BTreeMap::from([(1, Reason::OutputLimit)]));
     write(&mut world, 90_000);
     assert_eq!(world.closed.get(&2), Some(&Reason::OutputLimit));
@@ -751,24 +751,24 @@ fn a_hard_limit_below_the_backlog_counts_as_the_backlog() {
 #[test]
 fn pings_are_part_of_the_stream() {
     let mut world = World::new(Settings { ping_period_s: 2, ..settings() });
-    world.pass(10_000);
+    world.advance_time(10_000);
     world.online(1);
-    world.pass(5_000);
+    world.advance_time(5_000);
     assert_eq!(world.take_text(1), "*1\r\n$4\r\nPING\r\n".repeat(3));
 }
 
 #[test]
-fn who_waits_for_all_replicas_does_not_wait_for_one_that_is_gone() {
+fn a_wait_for_all_replicas_ignores_a_disconnected_one() {
     let mut world = World::new(settings());
     world.online(1);
     world.online(2);
     world.write(0, &["SET", "x", "1"]);
     let end = world.offset();
     let target = WaitFor::Number(world.next_number);
-    world.tell(Event::Wait { who: 1, replicas: None, place: Durability::Memory, target, deadline_ms: None });
+    world.deliver(Event::Wait { who: 1, replicas: None, place: Durability::Memory, target, deadline_ms: None });
     world.ack(1, end);
     assert_eq!(world.answers, BTreeMap::new());
-    world.tell(Event::Closed { link: 2 });
+    world.deliver(Event::Closed { link: 2 });
     assert_eq!(world.answers, BTreeMap::from([(1, Some(1))]));
 }
 
@@ -776,7 +776,7 @@ fn who_waits_for_all_replicas_does_not_wait_for_one_that_is_gone() {
 fn wait_is_answered_when_enough_replicas_have_acknowledged() {
     let mut world = World::new(settings());
     let wait = |world: &mut World, who, replicas, target, deadline_ms| {
-        world.tell(Event::Wait { who, replicas: Some(replicas), place: Durability::Memory, target, deadline_ms });
+        world.deliver(Event::Wait { who, replicas: Some(replicas), place: Durability::Memory, target, deadline_ms });
     };
     world.online(1);
     world.online(2);
@@ -803,16 +803,16 @@ fn wait_is_answered_when_enough_replicas_have_acknowledged() {
     assert!(world.take_text(1).contains("GETACK"));
     let end = world.offset();
     world.ack(2, end);
-    world.pass(400);
+    world.advance_time(400);
     assert!(!world.answers.contains_key(&3));
-    world.pass(100);
+    world.advance_time(100);
     assert_eq!(world.answers[&3], Some(1));
     // A cancelled wait gets no answer. A pending wait is answered when the node becomes a replica.
     wait(&mut world, 4, 3, WaitFor::Nothing, None);
     wait(&mut world, 5, 3, WaitFor::Nothing, None);
-    world.tell(Event::WaitOver { who: 4 });
+    world.deliver(Event::WaitOver { who: 4 });
     let number = world.next_number;
-    world.tell(Event::Demoted { number });
+    world.deliver(Event::Demoted { number });
     assert_eq!((world.answers.get(&4), world.answers[&5]), (None, None));
 }
 
@@ -821,33 +821,33 @@ fn a_replica_counts_as_good_while_its_lag_is_small() {
     let mut world = World::new(Settings { min_replicas_max_lag_s: 2, ..settings() });
     world.online(1);
     assert_eq!(world.good, 1);
-    world.pass(2_900);
+    world.advance_time(2_900);
     assert_eq!(world.good, 1);
-    world.pass(200);
+    world.advance_time(200);
     assert_eq!(world.good, 0);
     world.ack(1, 0);
-    world.pass(100);
+    world.advance_time(100);
     assert_eq!(world.good, 1);
-    world.tell(Event::Closed { link: 1 });
+    world.deliver(Event::Closed { link: 1 });
     assert_eq!(world.good, 0);
 }
 
 #[test]
-fn without_replicas_the_backlog_goes_and_with_it_the_history() {
+fn without_replicas_the_backlog_and_history_expire() {
     let mut world = World::new(Settings { backlog_ttl_s: 30, ..settings() });
     world.online(1);
     let id = world.id();
-    world.tell(Event::Closed { link: 1 });
-    world.pass(30_000);
+    world.deliver(Event::Closed { link: 1 });
+    world.advance_time(30_000);
     assert_eq!((world.log_off, world.id()), (0, id.clone()));
-    world.pass(1_100);
+    world.advance_time(1_100);
     assert_eq!(world.log_off, 1);
     assert_ne!(world.id(), id);
     assert!(world.machine.backlog_status().is_none());
     // No snapshot starts until the log is off, or the log would be turned off under its stream.
     world.join(2);
     assert_eq!(world.snapshots.len(), 1);
-    world.tell(Event::LogIsOff);
+    world.deliver(Event::LogIsOff);
     assert_eq!(world.snapshots.len(), 2);
 
     world.whole_snapshot();
@@ -855,28 +855,28 @@ fn without_replicas_the_backlog_goes_and_with_it_the_history() {
 }
 
 #[test]
-fn what_no_replica_says_ends_its_link() {
+fn an_unexpected_command_closes_the_link() {
     for text in ["PING\r\n", "*1\r\n$4\r\nQUIT\r\n", "*x\r\n", "REPLCONF listening-port 1\r\n", "REPLCONF ack\r\n"] {
         let mut world = World::new(settings());
         world.online(1);
-        world.hear(1, text.as_bytes());
+        world.receive(1, text.as_bytes());
         assert_eq!(world.closed.get(&1), Some(&Reason::Protocol), "{text}");
     }
     let mut world = World::new(settings());
     world.online(1);
     for text in ["\n", "PSYNC ? -1\r\n", "SYNC\r\n", "REPLCONF GETACK *\r\n", "REPLCONF ACK x\r\n", "\r\n"] {
-        world.hear(1, text.as_bytes());
+        world.receive(1, text.as_bytes());
     }
     assert!(world.closed.is_empty());
     assert_eq!(world.take_text(1), "");
     // A command may be split at any byte.
     world.write(0, &["DEL", "x"]);
     for byte in "*5\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n5\r\n$4\r\nFACK\r\n$1\r\n4\r\n".bytes() {
-        world.hear(1, &[byte]);
+        world.receive(1, &[byte]);
     }
     assert_eq!(world.machine.replicas(0, 0)[0].offset, 5);
     // An endless line is a protocol error.
-    world.hear(1, &vec![b'x'; 17 << 10]);
+    world.receive(1, &vec![b'x'; 17 << 10]);
     assert_eq!(world.closed[&1], Reason::Protocol);
 }
 
@@ -893,17 +893,17 @@ fn acknowledged_offsets_never_go_back() {
 #[test]
 fn a_replica_passes_its_primarys_stream_on() {
     let mut world = World::new(settings());
-    world.tell(Event::Demoted { number: 0 });
+    world.deliver(Event::Demoted { number: 0 });
     assert_eq!(world.demoted, 1);
     world.join(1);
     assert_eq!(world.take_text(1), "-NOMASTERLINK Can't SYNC while not connected with my master\r\n");
     let id = "f".repeat(40);
-    world.tell(Event::NewHistory { id: id.clone(), offset: 1000 });
-    world.tell(Event::Upstream { up: true });
-    world.tell(Event::Stream(b"verbatim"));
+    world.deliver(Event::NewHistory { id: id.clone(), offset: 1000 });
+    world.deliver(Event::Upstream { up: true });
+    world.deliver(Event::Stream(b"verbatim"));
     world.join(2);
     let (snapshot, at) = (world.snapshots[0].0, CutAt::Offset { offset: 1004, db: 5 });
-    world.tell(Event::Cut { snapshot, at, header: header() });
+    world.deliver(Event::Cut { snapshot, at, header: header() });
     (0..SHARDS).for_each(|shard| world.chunk(shard, b"", true));
     let rdb = check_full_sync(&world.take(2), &id, 1004);
     let aux = b"\x0erepl-stream-db\xc0\x05";
@@ -911,18 +911,18 @@ fn a_replica_passes_its_primarys_stream_on() {
     world.ack(2, 1004);
     assert_eq!(world.take_text(2), "atim");
     // No pings of our own: they would be no part of the primary's stream.
-    world.pass(11_000);
+    world.advance_time(11_000);
     assert_eq!(world.take_text(2), "");
     // Nothing is sent while the primary is down either: the replica would count a newline as a stream byte.
-    world.tell(Event::Upstream { up: false });
-    world.pass(11_000);
+    world.deliver(Event::Upstream { up: false });
+    world.advance_time(11_000);
     assert_eq!(world.take_text(2), "");
     // The primary continues under its old ID, then under a new one.
-    world.tell(Event::Continued { id: id.clone(), offset: 1004 });
-    world.tell(Event::Upstream { up: true });
-    world.tell(Event::Stream(b" and on"));
+    world.deliver(Event::Continued { id: id.clone(), offset: 1004 });
+    world.deliver(Event::Upstream { up: true });
+    world.deliver(Event::Stream(b" and on"));
     assert_eq!(world.take_text(2), " and on");
-    world.tell(Event::Continued { id: "e".repeat(40), offset: u64::MAX });
+    world.deliver(Event::Continued { id: "e".repeat(40), offset: u64::MAX });
     assert_eq!(world.closed[&2], Reason::Resync);
     world.join_as(3, capabilities(), &["PSYNC", &id, "1016"]);
     assert_eq!(world.take_text(3), format!("+CONTINUE {}\r\n", "e".repeat(40)));
@@ -931,13 +931,13 @@ fn a_replica_passes_its_primarys_stream_on() {
 #[test]
 fn a_promoted_replica_serves_its_former_siblings() {
     let mut world = World::new(settings());
-    world.tell(Event::Demoted { number: 0 });
+    world.deliver(Event::Demoted { number: 0 });
     let id = "f".repeat(40);
-    world.tell(Event::NewHistory { id: id.clone(), offset: 1000 });
-    world.tell(Event::Upstream { up: true });
-    world.tell(Event::Stream(b"0123456789"));
+    world.deliver(Event::NewHistory { id: id.clone(), offset: 1000 });
+    world.deliver(Event::Upstream { up: true });
+    world.deliver(Event::Stream(b"0123456789"));
     world.join_as(1, capabilities(), &["PSYNC", &id, "1011"]);
-    world.tell(Event::Promoted);
+    world.deliver(Event::Promoted);
     assert_eq!(world.closed[&1], Reason::Resync);
     world.write(0, &["DEL", "x"]);
     let stream = select("0") + &command(&["DEL", "x"]);
@@ -956,15 +956,15 @@ fn a_node_that_becomes_a_replica_ends_its_stream_with_its_last_write() {
     let mut world = World::new(settings());
     world.online(1);
     let (a, b) = (world.batch(0, &["DEL", "a"]), world.batch(0, &["DEL", "b"]));
-    world.tell(Event::Log(b));
+    world.deliver(Event::Log(b));
     let number = world.next_number;
-    world.tell(Event::Demoted { number });
+    world.deliver(Event::Demoted { number });
     assert_eq!(world.demoted, 0);
-    world.tell(Event::Log(a));
+    world.deliver(Event::Log(a));
     assert_eq!(world.demoted, 1);
     assert_eq!(world.take_text(1), select("0") + &command(&["DEL", "a"]) + &command(&["DEL", "b"]));
     // A full sync of this node makes its replicas resync.
-    world.tell(Event::NewHistory { id: "f".repeat(40), offset: 7 });
+    world.deliver(Event::NewHistory { id: "f".repeat(40), offset: 7 });
     assert_eq!(world.closed[&1], Reason::Resync);
     assert_eq!(world.offset(), 7);
 }
@@ -1000,29 +1000,29 @@ fn a_failover_waits_for_a_replica_that_has_everything_and_makes_it_the_primary()
     assert_eq!(failover(&mut world, FailoverRequest::default()), Ok(()));
     assert!(world.paused);
     assert_eq!(world.machine.failover_status(), crate::observe::replication::Failover::WaitingForSync);
-    world.pass(20_000);
+    world.advance_time(20_000);
     assert!(world.follows.is_empty(), "writes may still be on the way");
     let number = world.next_number;
-    world.tell(Event::WritesPaused { number });
+    world.deliver(Event::WritesPaused { number });
     assert!(world.follows.is_empty(), "the last batch is still on the way");
-    world.tell(Event::Log(late));
+    world.deliver(Event::Log(late));
     let end = world.offset();
     world.ack(1, end - 1);
     world.ack(2, end);
-    world.pass(100);
+    world.advance_time(100);
     assert_eq!(world.follows, [Some(("127.0.0.1".into(), 7001))]);
     world.join(3);
     assert_eq!(world.take_text(3), "-NOMASTERLINK Can't SYNC while failing over\r\n");
-    world.tell(Event::Demoted { number });
+    world.deliver(Event::Demoted { number });
     assert!(world.paused);
-    world.tell(Event::FailoverAnswered { accepted: true });
+    world.deliver(Event::FailoverAnswered { accepted: true });
     assert!(!world.paused);
     assert_eq!(world.machine.failover_status(), crate::observe::replication::Failover::None);
     assert_eq!(world.offset(), end, "no ping has moved the end meanwhile");
 }
 
 #[test]
-fn a_failover_that_cannot_be_is_refused_with_the_reason() {
+fn an_impossible_failover_is_refused_with_the_reason() {
     let mut world = World::new(settings());
     let refused = |world: &mut World, request, text: &str| assert_eq!(failover(world, request), Err(text));
     refused(&mut world, FailoverRequest::default(), "ERR FAILOVER requires connected replicas.");
@@ -1041,26 +1041,26 @@ fn a_failover_that_cannot_be_is_refused_with_the_reason() {
     world.settle();
     assert!(!world.paused);
     let number = world.next_number;
-    world.tell(Event::Demoted { number });
+    world.deliver(Event::Demoted { number });
     refused(&mut world, FailoverRequest::default(), "ERR FAILOVER is not valid when server is a replica.");
 }
 
 #[test]
-fn a_failover_ends_with_its_time_or_is_forced_then() {
+fn a_failover_is_aborted_or_forced_at_its_timeout() {
     let mut world = World::new(settings());
     world.online(1);
     world.write(0, &["DEL", "a"]);
     let number = world.next_number;
     let timed = FailoverRequest { to: to(7000), timeout_ms: Some(1000), force: false };
     assert_eq!(failover(&mut world, timed.clone()), Ok(()));
-    world.tell(Event::WritesPaused { number });
-    world.pass(1000);
+    world.deliver(Event::WritesPaused { number });
+    world.advance_time(1000);
     assert!(!world.paused && world.follows.is_empty());
     assert_eq!(failover(&mut world, FailoverRequest { force: true, ..timed }), Ok(()));
-    world.pass(1000);
+    world.advance_time(1000);
     assert_eq!(world.follows, [Some(("127.0.0.1".into(), 7000))]);
     // The target refuses, so the node reverts to primary.
-    world.tell(Event::FailoverAnswered { accepted: false });
+    world.deliver(Event::FailoverAnswered { accepted: false });
     assert_eq!(world.follows[1..], [None]);
     assert!(!world.paused);
 }
@@ -1072,11 +1072,11 @@ fn a_failover_whose_target_does_not_answer_ends() {
         world.online(1);
         let number = world.next_number;
         assert_eq!(failover(&mut world, FailoverRequest { to: to(7000), timeout_ms, force: false }), Ok(()));
-        world.tell(Event::WritesPaused { number });
-        world.tell(Event::Demoted { number });
-        world.pass(lasts_ms - 100);
+        world.deliver(Event::WritesPaused { number });
+        world.deliver(Event::Demoted { number });
+        world.advance_time(lasts_ms - 100);
         assert_eq!(world.follows, [Some(("127.0.0.1".into(), 7000))]);
-        world.pass(100);
+        world.advance_time(100);
         assert_eq!((&world.follows[1..], world.paused), (&[None][..], false));
     }
 }
@@ -1088,8 +1088,8 @@ fn a_failover_without_a_timeout_ends_when_its_replica_is_gone() {
     world.write(0, &["DEL", "a"]);
     let number = world.next_number;
     assert_eq!(failover(&mut world, FailoverRequest::default()), Ok(()));
-    world.tell(Event::WritesPaused { number });
-    world.pass(settings().timeout_s * 1000 + 200);
+    world.deliver(Event::WritesPaused { number });
+    world.advance_time(settings().timeout_s * 1000 + 200);
     assert!(!world.paused && world.follows.is_empty());
 }
 
@@ -1101,14 +1101,14 @@ fn a_replica_that_is_asked_to_take_over_promotes_itself_and_then_lets_the_old_pr
     world.join_as(1, capabilities(), &["PSYNC", &own, "1", "FAILOVER"]);
     assert_eq!(world.take_text(1), "-ERR PSYNC FAILOVER can't be sent to a master.\r\n");
     let number = world.next_number;
-    world.tell(Event::Demoted { number });
+    world.deliver(Event::Demoted { number });
     let id = "f".repeat(40);
-    world.tell(Event::NewHistory { id: id.clone(), offset: 100 });
+    world.deliver(Event::NewHistory { id: id.clone(), offset: 100 });
     world.join_as(2, capabilities(), &["PSYNC", &own, "101", "FAILOVER"]);
     assert_eq!(world.take_text(2), "-ERR PSYNC FAILOVER replid must match my replid.\r\n");
     world.join_as(3, capabilities(), &["PSYNC", &id, "101", "FAILOVER"]);
     assert_eq!((world.promote_self, world.take_text(3)), (1, String::new()));
-    world.tell(Event::Promoted);
+    world.deliver(Event::Promoted);
     assert_eq!(world.take_text(3), format!("+CONTINUE {}\r\n", world.id()));
     assert_eq!(world.state(3), ReplicaState::Online);
 }

@@ -58,7 +58,7 @@ impl Primary {
         let asked = self.wants_acks;
         self.resolve_waits();
         self.answer_waits();
-        self.end_waits(now_ms);
+        self.expire_waits(now_ms);
         if self.waits.0.iter().all(|wait| wait.who != who) {
             self.wants_acks = asked;
         }
@@ -106,7 +106,7 @@ impl Primary {
     }
 
     /// Ends the waits for the local append-only file, which has been turned off.
-    pub fn file_is_gone(&mut self) {
+    pub fn on_aof_disabled(&mut self) {
         let mut waits = std::mem::take(&mut self.waits.0);
         waits.retain(|wait| {
             let waits_on = wait.place != Durability::Disk { local: true };
@@ -120,7 +120,7 @@ impl Primary {
     }
 
     /// Answers the expired waits with the current counts.
-    pub(super) fn end_waits(&mut self, now_ms: u64) {
+    pub(super) fn expire_waits(&mut self, now_ms: u64) {
         let mut waits = std::mem::take(&mut self.waits.0);
         waits.retain(|wait| {
             if wait.deadline_ms.is_none_or(|deadline_ms| now_ms < deadline_ms) {

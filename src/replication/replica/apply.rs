@@ -22,8 +22,8 @@ use tracing::{error, warn};
 
 use super::stream::{Block, Stream, StreamError, Unit};
 use crate::commands::lookup::{CommandId, Commands};
-use crate::commands::sort::looks_elsewhere;
-use crate::commands::traits::Traits;
+use crate::commands::sort::uses_pattern_keys;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Flags, Handler, Server, clipped, keys};
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, OwnedArgs, Proto, write_command};
@@ -43,7 +43,7 @@ const APPLY_BYTES: usize = 1024 * 1024;
 const ERRORS_LOGGED: u64 = 20;
 
 /// The pseudo socket that stream commands originate from. No real client has this ID.
-const AUTHOR: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
+const STREAM_SOCKET: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
 /// Why a primary cannot be followed any further.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub enum FollowError {
     /// A command that this node does not know, or not with this number of arguments.
     Unknown(String),
     /// A command that a primary never propagates.
-    Foreign(String),
+    NotReplicated(String),
     /// A command that failed on this node, with its error.
     Failed {
         command: String,
@@ -70,7 +70,7 @@ impl std::fmt::Display for FollowError {
                     "it has sent the command '{command}', which is not known here in this form or under this name"
                 )
             }
-            FollowError::Foreign(command) => {
+            FollowError::NotReplicated(command) => {
                 write!(f, "it has sent the command '{command}', which a primary never propagates to replicas")
             }
             FollowError::Failed { command, error } => {
@@ -133,7 +133,7 @@ enum Alone {
 
 /// The shard that owns a command's keys, and the slot if there is only one key.
 #[derive(Clone, Copy)]
-struct Home {
+struct KeyOwner {
     shard: usize,
     slot: Option<u16>,
 }
@@ -154,7 +154,7 @@ pub struct Applier {
     routes: Vec<Option<Route>>,
     slots: SlotMap,
     /// No units are taken, because slots are about to move between shards.
-    pub rests: bool,
+    pub is_paused: bool,
     /// Each shard's open batch, with its number.
     open: Vec<Option<(u32, Box<Batch>)>>,
     /// Open and in-flight batches, in the order of their first units.
@@ -191,9 +191,9 @@ impl Applier {
         Applier {
             commands,
             routes,
-            open: (0..slots.cores()).map(|_| None).collect(),
+            open: (0..slots.shard_count()).map(|_| None).collect(),
             slots,
-            rests: false,
+            is_paused: false,
             outstanding: VecDeque::new(),
             first_number: 0,
             in_flight_units: 0,
@@ -220,7 +220,7 @@ impl Applier {
     /// Replaces the slot map. No batch may be outstanding.
     pub fn set_slots(&mut self, slots: SlotMap) {
         debug_assert!(self.is_idle());
-        self.open.resize_with(slots.cores(), || None);
+        self.open.resize_with(slots.shard_count(), || None);
         self.slots = slots;
     }
 
@@ -263,7 +263,7 @@ impl Applier {
 
     /// Takes as many units from the stream as possible, and flushes the open batches.
     pub fn take(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
-        if self.rests {
+        if self.is_paused {
             return Ok(Stop::Busy);
         }
         let stop = self.take_units(stream);
@@ -350,9 +350,9 @@ impl Applier {
     }
 
     #[inline]
-    fn place(&self, args: &Args<'_>) -> Result<Destination<(Home, CommandId)>, FollowError> {
+    fn place(&self, args: &Args<'_>) -> Result<Destination<(KeyOwner, CommandId)>, FollowError> {
         let id = self.find(args)?;
-        Ok(match self.home(id, args) {
+        Ok(match self.key_owner(id, args) {
             Some(home) => Destination::Shard((home, id)),
             None => Destination::Alone,
         })
@@ -362,39 +362,39 @@ impl Applier {
     #[inline]
     fn find(&self, args: &Args<'_>) -> Result<CommandId, FollowError> {
         match self.commands.lookup(args) {
-            Some(id) if self.routes[id.index()].is_some() && self.commands.get(id).takes(args.len()) => Ok(id),
+            Some(id) if self.routes[id.index()].is_some() && self.commands.get(id).accepts_arg_count(args.len()) => Ok(id),
             found => Err(self.refuse(found, args)),
         }
     }
 
     #[cold]
     fn refuse(&self, found: Option<CommandId>, args: &Args<'_>) -> FollowError {
-        match found.filter(|id| self.commands.get(*id).takes(args.len())) {
-            Some(id) => FollowError::Foreign(self.commands.full_name(id).to_owned()),
+        match found.filter(|id| self.commands.get(*id).accepts_arg_count(args.len())) {
+            Some(id) => FollowError::NotReplicated(self.commands.full_name(id).to_owned()),
             None => FollowError::Unknown(clipped(args.get(0)).escape_ascii().to_string()),
         }
     }
 
     /// Returns the shard that owns all keys of a command, if there is one.
     #[inline]
-    fn home(&self, id: CommandId, args: &Args<'_>) -> Option<Home> {
-        let of = |index: usize| self.slots.core_of_key(args.get(index));
+    fn key_owner(&self, id: CommandId, args: &Args<'_>) -> Option<KeyOwner> {
+        let of = |index: usize| self.slots.shard_of_key(args.get(index));
         match self.routes[id.index()]? {
             Route::Keyless => None,
-            Route::One(_) if self.slots.cores() == 1 => Some(Home { shard: 0, slot: None }),
+            Route::One(_) if self.slots.shard_count() == 1 => Some(KeyOwner { shard: 0, slot: None }),
             Route::One(index) => {
                 let slot = slots::slot_of(args.get(index.into()));
-                Some(Home { shard: self.slots.core_of(slot), slot: Some(slot) })
+                Some(KeyOwner { shard: self.slots.shard_of(slot), slot: Some(slot) })
             }
             // The keys that it reads depend on the value's elements.
-            Route::Many if looks_elsewhere(self.commands.get(id).name, args) => None,
+            Route::Many if uses_pattern_keys(self.commands.get(id).name, args) => None,
             Route::Many | Route::Blocking => {
                 let (mut first, mut several) = (None, false);
                 let found = keys::for_each_key(self.commands.get(id), args, |index| {
                     several |= *first.get_or_insert(of(index)) != of(index);
                 });
                 // If the keys cannot be extracted, the command's handler rejects the arguments wherever it runs.
-                first.filter(|_| found.is_ok() && !several).map(|shard| Home { shard, slot: None })
+                first.filter(|_| found.is_ok() && !several).map(|shard| KeyOwner { shard, slot: None })
             }
         }
     }
@@ -403,7 +403,7 @@ impl Applier {
     fn place_block(&self, block: Block<'_>) -> Result<Destination<usize>, FollowError> {
         let (mut shard, mut several) = (None, false);
         for (args, _) in block.commands() {
-            match self.home(self.find(&args)?, &args) {
+            match self.key_owner(self.find(&args)?, &args) {
                 Some(home) => several |= *shard.get_or_insert(home.shard) != home.shard,
                 None => several = true,
             }
@@ -418,7 +418,7 @@ impl Applier {
     // Batches
 
     #[inline]
-    fn push(&mut self, start: u64, Home { shard, slot }: Home, command: CommandId, args: &Args<'_>, database: u16) {
+    fn push(&mut self, start: u64, KeyOwner { shard, slot }: KeyOwner, command: CommandId, args: &Args<'_>, database: u16) {
         if self.open[shard].is_none() {
             self.open_batch(start, shard);
         }
@@ -462,7 +462,7 @@ impl Applier {
     }
 
     fn flush(&mut self) {
-        for shard in 0..self.slots.cores() {
+        for shard in 0..self.slots.shard_count() {
             self.close_batch(shard);
         }
     }
@@ -470,7 +470,7 @@ impl Applier {
     // Answers
 
     /// Handles a shard's answers. Commands that wait for locks are answered in a later batch.
-    pub fn answered(&mut self, batch: Box<Batch>) {
+    pub fn on_answers(&mut self, batch: Box<Batch>) {
         let mut answers = 0;
         for (i, response) in batch.responses.iter().enumerate() {
             answers += u32::from(!response.deferred);
@@ -502,7 +502,7 @@ impl Applier {
     }
 
     /// Gradually frees the spare buffers left by a burst. Call it several times per second.
-    pub fn relax(&mut self) {
+    pub fn shrink_spares(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
     }
 
@@ -565,14 +565,14 @@ fn routes(commands: &Commands) -> Vec<Option<Route>> {
     let of_streams = |(id, route): (usize, Route)| {
         let command = commands.get(CommandId(id as u16));
         let has_keys = matches!(command.handler, Handler::Data(_));
-        belongs_to_streams(command).then_some(if has_keys { route } else { Route::Keyless })
+        is_replicated(command).then_some(if has_keys { route } else { Route::Keyless })
     };
     routes.map(of_streams).collect()
 }
 
 /// Whether a primary propagates `command`: it changes data or publishes a message. A blocking command is propagated as
 /// its effect. [`Stream`] handles SELECT, PING, MULTI, EXEC and REPLCONF itself.
-fn belongs_to_streams(command: &Command) -> bool {
+fn is_replicated(command: &Command) -> bool {
     match command.handler {
         Handler::Data(_) => {
             let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
@@ -580,7 +580,7 @@ fn belongs_to_streams(command: &Command) -> bool {
         }
         // Before Redis 5, scripts were propagated and logged verbatim.
         Handler::Server(Server::Eval | Server::EvalSha | Server::Fcall | Server::Function) => {
-            Traits::of(command).propagate()
+            CombinedFlags::of(command).may_propagate()
         }
         Handler::Server(Server::Script) => matches!(command.name, "load" | "flush"),
         Handler::Server(Server::Cluster) => matches!(command.name, "setslot" | "flushslot"),
@@ -601,14 +601,14 @@ fn belongs_to_streams(command: &Command) -> bool {
 
 pub fn origin(number: u32, database: u16) -> Origin {
     Origin {
-        socket: AUTHOR,
+        socket: STREAM_SOCKET,
         sequence: number,
         database,
         proto: Proto::Resp2,
         touches: true,
         tracks: false,
         routing: Default::default(),
-        applied: true,
+        from_primary: true,
         heavy: false,
     }
 }

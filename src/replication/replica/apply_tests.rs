@@ -98,7 +98,7 @@ impl Node {
         let is_block = batch.block.is_some();
         batch.execute(0..batch.requests.len(), |request, args, out| {
             assert!(request.origin.database < 16 && args.len() > 1);
-            let of_key = |key: &[u8]| SlotMap::even(SHARDS).core_of_key(key);
+            let of_key = |key: &[u8]| SlotMap::even(SHARDS).shard_of_key(key);
             assert_eq!(of_key(args.get(1)), shard);
             let meets = |key: &[u8]| {
                 locked.contains(key)
@@ -145,7 +145,7 @@ impl Node {
         }
         self.unlock();
         while let Some(batch) = self.replies.pop_front() {
-            self.applier.answered(batch);
+            self.applier.on_answers(batch);
         }
         self.run_alone();
     }
@@ -186,7 +186,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn whatever_the_pace_the_result_is_that_of_one_client(
+    fn any_interleaving_equals_serial_execution(
         units in proptest::collection::vec((any::<u8>(), any::<[u8; 3]>()), 1..80),
         steps in proptest::collection::vec((0u8..8, any::<u8>()), 1..400),
         chunk in 1usize..200,
@@ -214,7 +214,7 @@ proptest! {
                     // Answers of different shards may come in any order.
                     let which = usize::from(*which) % node.replies.len().max(1);
                     if let Some(batch) = node.replies.remove(which) {
-                        node.applier.answered(batch);
+                        node.applier.on_answers(batch);
                     }
                 }
                 Some(_) => node.run_alone(),
@@ -275,13 +275,13 @@ fn follow(text: &str) -> (u64, Result<Stop, FollowError>) {
 }
 
 #[test]
-fn a_stream_ends_before_what_no_replica_is_to_run() {
+fn a_stream_ends_before_a_command_that_is_never_replicated() {
     let mut before = Vec::new();
     write(&mut before, "SET a 1");
     write(&mut before, "FLUSHDB");
     let before = before.len() as u64;
     let unknown = |command: &str| FollowError::Unknown(command.to_owned());
-    let foreign = |command: &str| FollowError::Foreign(command.to_owned());
+    let foreign = |command: &str| FollowError::NotReplicated(command.to_owned());
     let cases = [
         ("JSON.DEL s", unknown("JSON.DEL")),
         ("SET a", unknown("SET")),
@@ -310,7 +310,7 @@ fn a_stream_ends_before_what_no_replica_is_to_run() {
 }
 
 #[test]
-fn what_primaries_send_is_followed() {
+fn propagated_commands_are_accepted() {
     let lines = "PUBLISH a b; SPUBLISH a b; FLUSHALL; SWAPDB 0 1; PFCOUNT a; XGROUP CREATE CREATE g $ MKSTREAM; SCRIPT FLUSH; \
                  FUNCTION FLUSH; PING; SELECT 1; REPLCONF GETACK *; MULTI; PUBLISH a b; SET a 1; EXEC; SORT a STORE b";
     assert_eq!(follow(lines).1, Ok(Stop::Empty));
@@ -328,7 +328,7 @@ fn functions_in_a_block_go_to_the_virtual_client_with_it() {
 
 /// A replica with its own memory limit may refuse a block, and then the block's SELECT has no effect.
 #[test]
-fn what_follows_a_block_is_in_its_own_database() {
+fn commands_after_a_block_reselect_their_database() {
     let [stream_bytes, expected] = [
         "MULTI; SET a 1; SELECT 1; SET b 1; EXEC; FLUSHDB",
         "SELECT 0; MULTI; SET a 1; SELECT 1; SET b 1; EXEC; SELECT 1; FLUSHDB",
@@ -346,7 +346,7 @@ fn what_follows_a_block_is_in_its_own_database() {
 }
 
 #[test]
-fn a_failure_is_told_once_and_lack_of_memory_is_none() {
+fn a_failure_is_reported_once_and_oom_is_not_a_failure() {
     let mut node = Node::new();
     node.applier.failed(b"OOM command not allowed when used memory > 'maxmemory'.", "set");
     assert_eq!(node.applier.take_failure(), None);
@@ -358,7 +358,7 @@ fn a_failure_is_told_once_and_lack_of_memory_is_none() {
 }
 
 #[test]
-fn a_stream_that_is_not_answered_is_not_taken() {
+fn unanswered_commands_pause_the_stream() {
     let (mut node, mut stream, mut bytes) = (Node::new(), Stream::new(0, 0), Vec::new());
     for n in 0..IN_FLIGHT_UNITS + 10 {
         write(&mut bytes, &format!("SET k{} v{n}", n % 100));

@@ -45,7 +45,7 @@ impl Replication {
     pub(super) fn guard_snapshot(&mut self, snapshot: Option<&Position>, own_keys: u64) {
         let history = self.primary.machine.stream().history();
         let own = Position { id: history.id().to_owned(), offset: history.offset() };
-        let snapshot = snapshot.filter(|_| self.replica.standing.is_known());
+        let snapshot = snapshot.filter(|_| self.replica.position_state.is_known());
         let now_ms = self.replica.now_ms();
         self.replica.guard.begin(snapshot.map(|snapshot| Offer { own: &own, own_keys, snapshot }), now_ms);
     }
@@ -68,10 +68,10 @@ impl Replication {
     fn carry_out_verdict(&mut self, io: &mut ShardIo, verdict: Result<Verdict, LoadError>) -> bool {
         match verdict {
             Ok(Verdict::Proceed) => return true,
-            Ok(Verdict::Decline { pause_ms }) => self.tell_link(io, Event::Declined { pause_ms }),
+            Ok(Verdict::Decline { pause_ms }) => self.drive_link(io, Event::Declined { pause_ms }),
             Err(error) => {
                 warn!("Failed trying to load the MASTER synchronization DB: {error}");
-                self.tell_link(io, Event::Failed);
+                self.drive_link(io, Event::Failed);
             }
         }
         false

@@ -14,7 +14,7 @@ use tracing::error;
 use super::apply::{Applier, Ready, Stop};
 use super::guard::Guard;
 use super::link::{Action, Event, Link, Settings};
-use super::standing::Standing;
+use super::standing::PositionState;
 use super::stream::Stream;
 use super::sync::Sync;
 use crate::base::clock;
@@ -23,7 +23,7 @@ use crate::config::{Config, PrimaryAddress, PropagationErrors};
 use crate::net::{Links, Target};
 use crate::observe::replication::{LinkState, LinkStatus, Status, SyncRefusal};
 use crate::replication::Replication;
-use crate::replication::control::Then;
+use crate::replication::control::Continuation;
 use crate::replication::primary::Event as PrimaryEvent;
 use crate::runtime::{Event as SocketEvent, SocketId};
 use crate::session::batch::Batch;
@@ -62,19 +62,19 @@ pub struct ReplicaSide {
     pub(in crate::replication) next_sync: u64,
     /// The number of abandoned snapshots that the shards have yet to drop.
     pub(super) aborting: usize,
-    pub(super) standing: Standing,
+    pub(super) position_state: PositionState,
     pub(super) guard: Guard,
     /// A shard has yet to report whether Sentinels are connected.
     pub(super) looks_for_sentinels: bool,
     /// The stream has units that the shards are too busy to take.
-    behind: bool,
+    has_pending_units: bool,
     /// The number of [`Replication::hold_stream`] calls without a matching [`Replication::release_stream`]. The stream
     /// is paused while it is non-zero.
     holds: usize,
     /// Continuations that run once everything taken from the stream is applied.
-    when_still: Vec<Then>,
+    when_drained: Vec<Continuation>,
     /// Runs when the link has ended.
-    ending: Option<Then>,
+    when_closed: Option<Continuation>,
     /// A buffer for file reads.
     pub(in crate::replication) scratch: Vec<u8>,
     actions: Vec<Action>,
@@ -99,13 +99,13 @@ impl ReplicaSide {
             sync: None,
             next_sync: 0,
             aborting: 0,
-            standing: Standing::default(),
+            position_state: PositionState::default(),
             guard: Guard::default(),
             looks_for_sentinels: false,
-            behind: false,
+            has_pending_units: false,
             holds: 0,
-            when_still: Vec::new(),
-            ending: None,
+            when_drained: Vec::new(),
+            when_closed: None,
             scratch: Vec::new(),
             actions: Vec::new(),
             input_bytes: 0,
@@ -130,8 +130,8 @@ impl ReplicaSide {
     }
 
     /// Whether the stream has units that the shards are too busy to take.
-    pub fn is_behind(&self) -> bool {
-        self.behind
+    pub fn has_pending_units(&self) -> bool {
+        self.has_pending_units
     }
 
     /// Whether a full sync is in progress.
@@ -142,7 +142,7 @@ impl ReplicaSide {
     /// Whether the data were dropped for a snapshot that has not been installed. The node's files then hold more
     /// than its memory.
     pub fn has_dropped_data(&self) -> bool {
-        matches!(self.standing, Standing::Dropped)
+        matches!(self.position_state, PositionState::Dropped)
     }
 
     /// Records that the node starts from files last written `age` ago.
@@ -163,14 +163,14 @@ impl ReplicaSide {
     /// Returns the applied offset and the milliseconds since the primary last sent anything. `None` while the data is
     /// not the current primary's.
     pub fn progress(&self) -> Option<(u64, u64)> {
-        let link = self.link.as_ref().filter(|_| self.standing.is_known())?;
+        let link = self.link.as_ref().filter(|_| self.position_state.is_known())?;
         let heard_ms = if link.is_streaming() { link.last_io_ms() } else { link.down_since_ms? };
         Some((self.applier.applied(), self.now_ms().saturating_sub(heard_ms)))
     }
 
     /// Whether the node has given up its data for a snapshot that has arrived whole, which may be the only copy.
     fn must_finish_load(&self) -> bool {
-        !self.standing.is_known() && self.sync.as_ref().is_some_and(Sync::is_whole_and_loading)
+        !self.position_state.is_known() && self.sync.as_ref().is_some_and(Sync::is_whole_and_loading)
     }
 
     pub(super) fn note_in_sync(&mut self) {
@@ -217,21 +217,21 @@ impl Replication {
         self.replica.link = Some(link);
         self.replica.guard.follow(now_ms);
         // A former primary has moved on since it last applied a stream.
-        self.stand_at(self.primary.machine.stream().offset(), self.replica.stream.database());
-        self.resume_from_here();
-        self.tell_link(io, Event::Tick { applied: 0 });
+        self.reset_stream_to(self.primary.machine.stream().offset(), self.replica.stream.database());
+        self.update_resume_position();
+        self.drive_link(io, Event::Tick { applied: 0 });
     }
 
     /// Closes the link to the primary, if any. `then` runs once everything received is applied, including a complete
     /// snapshot for which the node has already dropped its data.
-    pub fn close_link(&mut self, io: &mut ShardIo, then: Then) {
-        self.replica.ending = Some(then);
-        self.link_may_have_ended(io);
+    pub fn close_link(&mut self, io: &mut ShardIo, then: Continuation) {
+        self.replica.when_closed = Some(then);
+        self.try_finish_closing_link(io);
     }
 
     /// Marks the position as known, because a primary's data always matches its own history.
-    pub fn owns_position(&mut self) {
-        self.replica.standing = Standing::Known;
+    pub fn mark_position_known(&mut self) {
+        self.replica.position_state = PositionState::Known;
     }
 
     /// Handles the failure of a stream command run by the virtual client.
@@ -240,8 +240,8 @@ impl Replication {
         self.replica.applier.failed(error, command);
     }
 
-    pub(super) fn link_may_have_ended(&mut self, io: &mut ShardIo) {
-        if self.replica.ending.is_none() || self.replica.must_finish_load() {
+    pub(super) fn try_finish_closing_link(&mut self, io: &mut ShardIo) {
+        if self.replica.when_closed.is_none() || self.replica.must_finish_load() {
             return;
         }
         if self.replica.link.take().is_some() {
@@ -251,7 +251,7 @@ impl Replication {
         }
         if self.replica.applier.is_idle()
             && self.replica.aborting == 0
-            && let Some(then) = self.replica.ending.take()
+            && let Some(then) = self.replica.when_closed.take()
         {
             then(self, io);
         }
@@ -270,8 +270,8 @@ impl Replication {
     }
 
     /// Updates the position from which the link requests a partial resync.
-    pub(super) fn resume_from_here(&mut self) {
-        let position = self.replica.standing.resume(self.primary.machine.stream());
+    pub(super) fn update_resume_position(&mut self) {
+        let position = self.replica.position_state.resume(self.primary.machine.stream());
         if let Some(link) = &mut self.replica.link {
             link.resume = position;
         }
@@ -292,31 +292,31 @@ impl Replication {
         if self.replica.is_streaming() {
             self.replica.note_in_sync();
         }
-        self.replica.applier.relax();
-        self.replica.links.tend(io, Instant::now());
+        self.replica.applier.shrink_spares();
+        self.replica.links.check_timeouts(io, Instant::now());
         let Some(link) = &mut self.replica.link else { return };
         let may_listen = matches!(link.state(), LinkState::Sync | LinkState::Connected);
         if may_listen && self.replica.connection.as_ref().is_some_and(|connection| connection.receiving.is_none()) {
             // This node is not receiving, so the silence must not count as a timeout.
-            link.heard(now_ms);
+            link.record_activity(now_ms);
         }
         let applied = self.replica.applier.applied();
         link.saved_to = self.primary.machine.on_disk();
-        self.tell_link(io, Event::Tick { applied });
+        self.drive_link(io, Event::Tick { applied });
     }
 
     // The link
 
     /// Passes an event to the link and carries out the resulting actions.
-    pub(super) fn tell_link(&mut self, io: &mut ShardIo, event: Event<'_>) {
+    pub(super) fn drive_link(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let now_ms = self.replica.now_ms();
         let Some(link) = &mut self.replica.link else { return };
         let mut actions = std::mem::take(&mut self.replica.actions);
         link.handle(event, now_ms, &mut actions);
-        self.act_for_link(io, &mut actions, &[]);
+        self.run_link_actions(io, &mut actions, &[]);
     }
 
-    fn act_for_link(&mut self, io: &mut ShardIo, actions: &mut Vec<Action>, input: &[u8]) {
+    fn run_link_actions(&mut self, io: &mut ShardIo, actions: &mut Vec<Action>, input: &[u8]) {
         for action in actions.drain(..) {
             match action {
                 Action::Connect => self.connect(io),
@@ -328,11 +328,11 @@ impl Replication {
                 Action::Close => self.disconnect(io),
                 Action::HangUp => self.hang_up(io),
                 Action::Continue { new_id } => self.continue_stream(io, new_id),
-                Action::FullResync(position) => self.sync_asked(position),
-                Action::Begin { size } => self.sync_begins(io, size),
+                Action::FullResync(position) => self.on_sync_announced(position),
+                Action::Begin { size } => self.on_payload_start(io, size),
                 Action::Payload(range) => self.sync_payload(io, &input[range]),
-                Action::End => self.sync_ended(io),
-                Action::Failover { accepted } => self.tell_primary(io, PrimaryEvent::FailoverAnswered { accepted }),
+                Action::End => self.on_payload_end(io),
+                Action::Failover { accepted } => self.drive_primary(io, PrimaryEvent::FailoverAnswered { accepted }),
             }
         }
         self.replica.actions = std::mem::take(actions);
@@ -348,7 +348,7 @@ impl Replication {
         let socket = self.replica.connection.as_ref().filter(|_| up).map(|connection| connection.socket);
         self.shared.upstream_fd.store(socket.and_then(|socket| io.fd(socket)).unwrap_or(-1), Ordering::Relaxed);
         self.order_all(io, || Order::LinkIsUp(up));
-        self.tell_primary(io, PrimaryEvent::Upstream { up });
+        self.drive_primary(io, PrimaryEvent::Upstream { up });
     }
 
     fn connect(&mut self, io: &mut ShardIo) {
@@ -358,7 +358,7 @@ impl Replication {
             port: *port,
             from: self.config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(self.config.repl_timeout.into()),
-            unsent_bytes: UNSENT_BYTES,
+            max_unsent_bytes: UNSENT_BYTES,
             tls: self.config.replication_tls(),
         };
         self.replica.connection = Some(Connection {
@@ -384,7 +384,7 @@ impl Replication {
         self.replica.stream = Stream::new(offset, database);
         self.configure_stream();
         self.sync_abort(io);
-        self.resume_from_here();
+        self.update_resume_position();
     }
 
     // Socket events
@@ -393,18 +393,18 @@ impl Replication {
     pub fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
             SocketEvent::Connected { error: None, .. } => {
-                self.tell_link(io, Event::Connected);
+                self.drive_link(io, Event::Connected);
                 self.receive(io);
             }
             SocketEvent::Connected { error: Some(error), .. } => {
-                self.tell_link(io, Event::ConnectFailed(&error.to_string()));
+                self.drive_link(io, Event::ConnectFailed(&error.to_string()));
             }
             SocketEvent::ReceivedInto { buffer, .. } => self.received(io, buffer),
             SocketEvent::Ended { error, .. } => {
                 let error = error.map(|error| error.to_string());
-                self.tell_link(io, Event::Ended(error.as_deref()));
+                self.drive_link(io, Event::Ended(error.as_deref()));
             }
-            SocketEvent::SendFailed { error, .. } => self.tell_link(io, Event::Ended(Some(&error.to_string()))),
+            SocketEvent::SendFailed { error, .. } => self.drive_link(io, Event::Ended(Some(&error.to_string()))),
             SocketEvent::Sent { .. }
             | SocketEvent::SentPart { .. }
             | SocketEvent::Received { .. }
@@ -420,7 +420,7 @@ impl Replication {
         let Some(Connection { socket, receiving: None, .. }) = self.replica.connection else { return };
         let Some(link) = &self.replica.link else { return };
         let (buffer, max) = if link.is_streaming() {
-            if self.replica.behind {
+            if self.replica.has_pending_units {
                 return;
             }
             self.replica.stream.lend()
@@ -446,7 +446,7 @@ impl Replication {
         if self.replica.is_streaming() {
             self.replica.stream.put_back(buffer);
             if let Some(link) = &mut self.replica.link {
-                link.heard(now_ms);
+                link.record_activity(now_ms);
             }
             self.apply_stream(io);
         } else {
@@ -465,7 +465,7 @@ impl Replication {
             let mut actions = std::mem::take(&mut self.replica.actions);
             let consumed = link.handle(Event::Input(&input[start..]), now_ms, &mut actions);
             let had_actions = !actions.is_empty();
-            self.act_for_link(io, &mut actions, &input[start..]);
+            self.run_link_actions(io, &mut actions, &input[start..]);
             start += consumed;
             if consumed == 0 && !had_actions {
                 break;
@@ -495,13 +495,13 @@ impl Replication {
         } else {
             self.forget_inherited();
         }
-        self.tell_primary(io, PrimaryEvent::Continued { id, offset });
+        self.drive_primary(io, PrimaryEvent::Continued { id, offset });
         self.stream_begins(offset, database);
         self.replica.note_in_sync();
     }
 
     /// Resets the stream parser and the applier to `offset`.
-    pub(in crate::replication) fn stand_at(&mut self, offset: u64, database: u16) {
+    pub(in crate::replication) fn reset_stream_to(&mut self, offset: u64, database: u16) {
         self.replica.stream = Stream::new(offset, database);
         self.configure_stream();
         if self.replica.applier.is_idle() {
@@ -511,7 +511,7 @@ impl Replication {
 
     /// Starts the stream at `offset`, including any bytes already received.
     fn stream_begins(&mut self, offset: u64, database: u16) {
-        self.stand_at(offset, database);
+        self.reset_stream_to(offset, database);
         self.take_early_stream();
     }
 
@@ -522,15 +522,15 @@ impl Replication {
     }
 
     /// Pauses the stream. `then` runs once everything taken from it is applied.
-    pub fn hold_stream(&mut self, io: &mut ShardIo, then: Then) {
+    pub fn hold_stream(&mut self, io: &mut ShardIo, then: Continuation) {
         self.replica.holds += 1;
-        self.replica.when_still.push(then);
-        self.stream_may_be_still(io);
+        self.replica.when_drained.push(then);
+        self.run_if_drained(io);
     }
 
-    fn stream_may_be_still(&mut self, io: &mut ShardIo) {
+    fn run_if_drained(&mut self, io: &mut ShardIo) {
         if self.replica.applier.is_idle() {
-            std::mem::take(&mut self.replica.when_still).into_iter().for_each(|then| then(self, io));
+            std::mem::take(&mut self.replica.when_drained).into_iter().for_each(|then| then(self, io));
         }
     }
 
@@ -547,14 +547,14 @@ impl Replication {
     }
 
     /// Returns the offset and database of a replica's stream while it is paused.
-    pub fn stands_at(&self) -> Option<(u64, u16)> {
+    pub fn paused_position(&self) -> Option<(u64, u16)> {
         let still = self.is_held() && self.target().is_some();
         still.then(|| (self.primary.machine.stream().offset(), self.replica.stream.database()))
     }
 
     /// Resumes applying the units that were left in the stream.
     pub(in crate::replication) fn catch_up(&mut self, io: &mut ShardIo) {
-        if self.replica.behind && self.replica.is_streaming() {
+        if self.replica.has_pending_units && self.replica.is_streaming() {
             self.apply_stream(io);
             self.receive(io);
         }
@@ -562,13 +562,13 @@ impl Replication {
 
     /// Hands the available units to the shards.
     pub(in crate::replication) fn apply_stream(&mut self, io: &mut ShardIo) {
-        if self.is_held() || self.files.is_late {
-            self.replica.behind = true;
+        if self.is_held() || self.files.is_disk_lagging {
+            self.replica.has_pending_units = true;
             return;
         }
         let replica = &mut self.replica;
         let result = replica.applier.take(&mut replica.stream);
-        replica.behind = matches!(result, Ok(Stop::Busy));
+        replica.has_pending_units = matches!(result, Ok(Stop::Busy));
         let mut stream = std::mem::replace(&mut self.replica.stream, Stream::new(0, 0));
         stream.drain(|piece| self.on_stream(io, piece));
         self.replica.stream = stream;
@@ -581,7 +581,7 @@ impl Replication {
         self.acknowledge_if_due(io);
         match result {
             Err(error) if self.is_restoring() => self.cannot_restore(&error),
-            Err(error) => self.tell_link(io, Event::Refused(&error.to_string())),
+            Err(error) => self.drive_link(io, Event::Refused(&error.to_string())),
             Ok(_) => {}
         }
     }
@@ -591,7 +591,7 @@ impl Replication {
         if self.is_restoring() {
             self.check_replayed(&batch);
         }
-        self.replica.applier.answered(batch);
+        self.replica.applier.on_answers(batch);
         self.applied(io);
     }
 
@@ -606,15 +606,15 @@ impl Replication {
         self.acknowledge_if_due(io);
         self.catch_up(io);
         if self.replica.applier.is_idle() {
-            self.stream_may_be_still(io);
+            self.run_if_drained(io);
             self.sync_decide(io);
-            self.link_may_have_ended(io);
+            self.try_finish_closing_link(io);
         }
         if self.is_restoring() {
-            if self.replica.behind {
+            if self.replica.has_pending_units {
                 self.apply_stream(io);
             }
-            self.go_on_restoring(io);
+            self.continue_restore(io);
         }
     }
 
@@ -622,7 +622,7 @@ impl Replication {
     fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
         if self.replica.applier.take_acknowledgement() {
             let applied = self.replica.applier.applied();
-            self.tell_link(io, Event::Acknowledge { applied });
+            self.drive_link(io, Event::Acknowledge { applied });
         }
         let errors = self.replica.applier.errors;
         let more = errors > std::mem::replace(&mut self.replica.errors_seen, errors);
@@ -638,8 +638,8 @@ impl Replication {
             && !self.is_restoring()
         {
             // The data has diverged.
-            self.forget_position(io, Standing::Differs);
-            self.tell_link(io, Event::Refused(&failure.to_string()));
+            self.forget_position(io, PositionState::Diverged);
+            self.drive_link(io, Event::Refused(&failure.to_string()));
         }
     }
 
@@ -649,7 +649,7 @@ impl Replication {
         let connection = self.replica.connection.as_ref();
         let killed = connection.is_some_and(|connection| clients.contains(&connection.client_id));
         if killed {
-            self.tell_link(io, Event::Ended(Some("killed by a client")));
+            self.drive_link(io, Event::Ended(Some("killed by a client")));
         }
         killed
     }
@@ -666,7 +666,7 @@ impl Replication {
         let now_ms = replica.now_ms();
         let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
         let connection = replica.connection.as_ref();
-        let ends = connection.and_then(|connection| replica.links.ends(connection.socket));
+        let ends = connection.and_then(|connection| replica.links.endpoints(connection.socket));
         let idle_ms = now_ms.saturating_sub(link.last_io_ms());
         status.link = Some(LinkStatus {
             host: target.host.clone(),
@@ -677,8 +677,8 @@ impl Replication {
             last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
             sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
             down_since_s: link.down_since_ms.map_or(-1, seconds_since),
-            read_offset: replica.standing.reported(replica.stream.received_offset()),
-            applied_offset: replica.standing.reported(replica.applier.applied()),
+            read_offset: replica.position_state.reported(replica.stream.received_offset()),
+            applied_offset: replica.position_state.reported(replica.applier.applied()),
             client_id: connection.map_or(0, |connection| connection.client_id),
             peer: ends.and_then(|ends| ends.peer),
             local: ends.and_then(|ends| ends.local),

@@ -8,7 +8,7 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
 /// The requester of a delay.
-pub enum Late {
+pub enum DelayedRequester {
     /// The reads of this shard's clients.
     Reads(ExecutorId),
     /// All clients, which were paused while slots moved between shards.
@@ -17,10 +17,10 @@ pub enum Late {
 
 /// The waiting requesters, each with the count of kernel entries at the time of its request.
 #[derive(Default)]
-pub struct LateReads(Vec<(Late, u64)>);
+pub struct LateReads(Vec<(DelayedRequester, u64)>);
 
 impl Replication {
-    pub fn on_late_reads(&mut self, io: &mut ShardIo, who: Late) {
+    pub fn on_late_reads(&mut self, io: &mut ShardIo, who: DelayedRequester) {
         self.late_reads.0.push((who, io.counters.enters));
         io.tick_again();
     }
@@ -34,8 +34,8 @@ impl Replication {
         let enters = io.counters.enters;
         for (who, _) in self.late_reads.0.extract_if(.., |(_, asked)| *asked < enters) {
             match who {
-                Late::Reads(shard) => io.post(shard, Message::order(Order::ReleaseLateReads)),
-                Late::SlotMove(answer) => answer.send(io, ()),
+                DelayedRequester::Reads(shard) => io.post(shard, Message::order(Order::ReleaseLateReads)),
+                DelayedRequester::SlotMove(answer) => answer.send(io, ()),
             }
         }
         if !self.late_reads.0.is_empty() {

@@ -244,7 +244,7 @@ impl Link {
 
     /// Resets the timeout, because stream data has arrived or this node has not been reading.
     #[inline]
-    pub fn heard(&mut self, now_ms: u64) {
+    pub fn record_activity(&mut self, now_ms: u64) {
         self.last_io_ms = now_ms;
     }
 
@@ -258,15 +258,15 @@ impl Link {
             }
             Event::ConnectFailed(error) if matches!(self.state, State::Connecting) => {
                 warn!("Error condition on socket for SYNC: {error}");
-                self.give_up(now_ms, actions);
+                self.fail_attempt(now_ms, actions);
             }
             Event::Input(input) => return self.input(input, now_ms, actions),
             Event::Ended(reason) => self.ended(reason, now_ms, actions),
             Event::Tick { applied } => self.tick(applied, now_ms, actions),
             Event::Installed => self.installed(now_ms, actions),
-            Event::Failed => self.give_up(now_ms, actions),
+            Event::Failed => self.fail_attempt(now_ms, actions),
             Event::Declined { pause_ms } => {
-                self.give_up(now_ms, actions);
+                self.fail_attempt(now_ms, actions);
                 self.enter(State::Waiting { retry_ms: now_ms + pause_ms }, now_ms);
             }
             Event::Refused(reason) => self.refuse(reason, now_ms, actions),
@@ -295,7 +295,7 @@ impl Link {
             let offset = self.resume.as_ref().map_or(0, |position| position.offset);
             self.acknowledge(offset, now_ms, actions);
         } else {
-            self.lost(now_ms, actions);
+            self.on_link_lost(now_ms, actions);
         }
     }
 
@@ -323,17 +323,17 @@ impl Link {
             State::Waiting { .. } => {}
             State::Connecting | State::Handshake(_) if silent => {
                 warn!("Timeout connecting to the MASTER...");
-                self.give_up(now_ms, actions);
+                self.fail_attempt(now_ms, actions);
             }
             State::Announcement | State::Payload(_) if silent => {
                 warn!(
                     "Timeout receiving bulk data from MASTER... If the problem persists try to set the 'repl-timeout' parameter to a larger value."
                 );
-                self.give_up(now_ms, actions);
+                self.fail_attempt(now_ms, actions);
             }
             State::Stream if silent => {
                 warn!("MASTER timeout: no data nor PING received...");
-                self.lost(now_ms, actions);
+                self.on_link_lost(now_ms, actions);
             }
             State::Connecting | State::Handshake(_) | State::Announcement => {}
             State::Payload(_) | State::Installing { is_connected: true, .. } if self.ack_is_due(now_ms) => {
@@ -379,7 +379,7 @@ impl Link {
             State::Waiting { .. } => {}
             State::Connecting | State::Handshake(_) => {
                 warn!("Master did not respond to command during SYNC handshake: {reason}");
-                self.give_up(now_ms, actions);
+                self.fail_attempt(now_ms, actions);
             }
             State::Installing { is_connected, .. } => {
                 warn!("Connection with master lost: {reason}. Its snapshot has arrived whole, and loading continues.");
@@ -388,14 +388,14 @@ impl Link {
             }
             State::Announcement | State::Payload(_) => {
                 warn!("I/O error trying to sync with MASTER: {reason}");
-                self.give_up(now_ms, actions);
+                self.fail_attempt(now_ms, actions);
             }
-            State::Stream => self.lost(now_ms, actions),
+            State::Stream => self.on_link_lost(now_ms, actions),
         }
     }
 
     /// Ends a failed attempt and schedules the next one.
-    fn give_up(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+    fn fail_attempt(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         if matches!(self.state, State::Waiting { .. }) {
             return;
         }
@@ -425,7 +425,7 @@ impl Link {
             self.refused_pause_ms / 1000
         );
         self.refused = Some(reason.to_owned());
-        self.give_up(now_ms, actions);
+        self.fail_attempt(now_ms, actions);
         self.enter(State::Waiting { retry_ms: now_ms + self.refused_pause_ms }, now_ms);
     }
 
@@ -436,7 +436,7 @@ impl Link {
     }
 
     /// Handles the loss of an established link. Reconnects at once, before the primary's backlog moves on.
-    fn lost(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_link_lost(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         warn!("Connection with master lost.");
         info!("Caching the disconnected master state.");
         self.down_since_ms = Some(now_ms);
@@ -473,7 +473,7 @@ impl Link {
             let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
                 if rest.len() > MAX_LINE_BYTES {
                     warn!("Bad protocol from MASTER: an answer of more than {MAX_LINE_BYTES} bytes without a line end");
-                    self.give_up(now_ms, actions);
+                    self.fail_attempt(now_ms, actions);
                 }
                 return consumed;
             };
@@ -505,14 +505,14 @@ impl Link {
                 let fine = ["+", "-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
                 if !fine.iter().any(|start| text.starts_with(start)) {
                     warn!("Error reply to PING from master: '{text}'");
-                    return self.give_up(now_ms, actions);
+                    return self.fail_attempt(now_ms, actions);
                 }
                 info!("Master replied to PING, replication can continue...");
-                self.introduce(now_ms, actions);
+                self.send_handshake(now_ms, actions);
             }
             Step::Auth if line[0] == b'-' => {
                 warn!("Unable to AUTH to MASTER: {text}");
-                self.give_up(now_ms, actions);
+                self.fail_attempt(now_ms, actions);
             }
             Step::Auth => {}
             Step::Replconf(name) => {
@@ -520,7 +520,7 @@ impl Link {
                     info!("(Non critical) Master does not understand REPLCONF {name}: {text}");
                 }
                 if matches!(&self.state, State::Handshake(steps) if steps.is_empty()) {
-                    self.ask(now_ms, actions);
+                    self.send_psync(now_ms, actions);
                 }
             }
             Step::Psync => self.answer_to_psync(&text, now_ms, actions),
@@ -528,7 +528,7 @@ impl Link {
     }
 
     /// Sends AUTH and the REPLCONF commands with this node's address and capabilities.
-    fn introduce(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+    fn send_handshake(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         let settings = &self.settings;
         let mut out = Vec::new();
         let mut steps = Vec::new();
@@ -555,7 +555,7 @@ impl Link {
     }
 
     /// Sends PSYNC.
-    fn ask(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+    fn send_psync(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         let offset;
         let mut words: Vec<&[u8]> = match self.position() {
             Some(position) => {
@@ -598,7 +598,7 @@ impl Link {
         }
         if text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {
             info!("Master is currently unable to PSYNC but should be in the future: {text}");
-            return self.give_up(now_ms, actions);
+            return self.fail_attempt(now_ms, actions);
         }
         if text.starts_with("-ERR") {
             info!("Master does not support PSYNC or is in error state (reply: {text})");
@@ -651,7 +651,7 @@ impl Link {
         let payload = match line {
             [b'-', ..] => {
                 warn!("MASTER aborted replication with an error: {}", &text[1..]);
-                return self.give_up(now_ms, actions);
+                return self.fail_attempt(now_ms, actions);
             }
             [b'$', b'E', b'O', b'F', b':', mark @ ..] => {
                 mark.first_chunk::<MARK_BYTES>().map(|mark| Payload::until_mark(*mark))
@@ -663,7 +663,7 @@ impl Link {
             warn!(
                 "Bad protocol from MASTER, the first byte is not '$' (we received '{text}'), are you sure the host and port are right?"
             );
-            return self.give_up(now_ms, actions);
+            return self.fail_attempt(now_ms, actions);
         };
         actions.push(Action::Begin { size: payload.size });
         self.enter(State::Payload(payload), now_ms);

@@ -13,7 +13,7 @@ struct Peer {
     /// Sent by the primary and not consumed.
     input: Vec<u8>,
     /// The commands that the replica sent, as text. `done` holds all other actions.
-    said: Vec<String>,
+    sent: Vec<String>,
     done: Vec<Action>,
     payload: Vec<u8>,
     piece: usize,
@@ -25,7 +25,7 @@ impl Peer {
             link: Link::new("primary".into(), 6379, settings, resume, 0),
             now_ms: 0,
             input: Vec::new(),
-            said: Vec::new(),
+            sent: Vec::new(),
             done: Vec::new(),
             payload: Vec::new(),
             piece: usize::MAX,
@@ -33,7 +33,7 @@ impl Peer {
         peer.tick(0);
         assert_eq!(peer.take_done(), [Action::Connect]);
         peer.handle(Event::Connected);
-        assert_eq!(peer.take_said(), ["PING"]);
+        assert_eq!(peer.take_sent(), ["PING"]);
         peer
     }
 
@@ -46,7 +46,7 @@ impl Peer {
     fn note(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Send(bytes) => self.said.extend(commands(&bytes)),
+                Action::Send(bytes) => self.sent.extend(commands(&bytes)),
                 Action::Payload(range) => self.payload.extend_from_slice(&self.input[range]),
                 action => self.done.push(action),
             }
@@ -59,7 +59,7 @@ impl Peer {
     }
 
     /// Delivers bytes from the primary, in pieces.
-    fn hear(&mut self, bytes: impl AsRef<[u8]>) {
+    fn receive(&mut self, bytes: impl AsRef<[u8]>) {
         for piece in bytes.as_ref().chunks(self.piece) {
             self.input.extend_from_slice(piece);
             while self.link.takes_input() {
@@ -74,8 +74,8 @@ impl Peer {
         }
     }
 
-    fn take_said(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.said)
+    fn take_sent(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.sent)
     }
 
     fn take_done(&mut self) -> Vec<Action> {
@@ -84,12 +84,12 @@ impl Peer {
 
     /// Goes through the handshake up to PSYNC.
     fn greet(&mut self) -> String {
-        self.hear("+PONG\r\n");
-        let questions = self.take_said().len();
+        self.receive("+PONG\r\n");
+        let questions = self.take_sent().len();
         for _ in 0..questions {
-            self.hear("+OK\r\n");
+            self.receive("+OK\r\n");
         }
-        self.take_said().pop().expect("PSYNC")
+        self.take_sent().pop().expect("PSYNC")
     }
 }
 
@@ -123,7 +123,7 @@ fn position(offset: u64) -> Position {
 }
 
 #[test]
-fn it_says_who_it_is_and_waits_for_each_answer() {
+fn the_handshake_identifies_the_replica_and_awaits_each_reply() {
     let mut peer = Peer::new(
         Settings {
             password: Some(b"secret".to_vec()),
@@ -135,9 +135,9 @@ fn it_says_who_it_is_and_waits_for_each_answer() {
         None,
     );
     peer.piece = 1;
-    peer.hear("-NOAUTH Authentication required.\r\n");
+    peer.receive("-NOAUTH Authentication required.\r\n");
     assert_eq!(
-        peer.take_said(),
+        peer.take_sent(),
         [
             "AUTH repl secret",
             "REPLCONF listening-port 7000",
@@ -146,10 +146,10 @@ fn it_says_who_it_is_and_waits_for_each_answer() {
             "REPLCONF version 7.2.4"
         ]
     );
-    peer.hear("+OK\r\n-ERR unknown\r\n\r\n+OK\r\n+OK\r\n");
-    assert_eq!(peer.take_said(), [""; 0]);
-    peer.hear("-ERR Unrecognized REPLCONF option: version\r\n");
-    assert_eq!(peer.take_said(), ["PSYNC ? -1"]);
+    peer.receive("+OK\r\n-ERR unknown\r\n\r\n+OK\r\n+OK\r\n");
+    assert_eq!(peer.take_sent(), [""; 0]);
+    peer.receive("-ERR Unrecognized REPLCONF option: version\r\n");
+    assert_eq!(peer.take_sent(), ["PSYNC ? -1"]);
     assert_eq!(peer.link.state(), LinkState::Handshake);
 }
 
@@ -161,7 +161,7 @@ fn a_full_resync_up_to_the_mark_cut_at_any_byte() {
         let mut peer = Peer::new(settings(), None);
         assert_eq!(peer.greet(), "PSYNC ? -1");
         peer.piece = piece;
-        peer.hear(&answer);
+        peer.receive(&answer);
         assert_eq!(
             peer.take_done(),
             [Action::FullResync(Some(position(4711))), Action::Begin { size: None }, Action::End],
@@ -171,18 +171,18 @@ fn a_full_resync_up_to_the_mark_cut_at_any_byte() {
         assert_eq!(peer.input, b"*1\r\n$4\r\nPING\r\n");
         assert_eq!((peer.link.state(), peer.link.sync_progress()), (LinkState::Sync, Some((0, 10))));
         peer.handle(Event::Installed);
-        assert_eq!(peer.take_said(), ["REPLCONF ACK 4711"]);
+        assert_eq!(peer.take_sent(), ["REPLCONF ACK 4711"]);
         assert_eq!((peer.link.state(), peer.link.resume.clone()), (LinkState::Connected, Some(position(4711))));
     }
 }
 
 #[test]
-fn a_full_resync_of_a_size() {
+fn a_full_resync_with_a_length_prefix() {
     let mut peer = Peer::new(settings(), Some(position(10)));
     assert_eq!(peer.greet(), format!("PSYNC {ID} 11"));
-    peer.hear(format!("+FULLRESYNC {OTHER_ID} 0\r\n$5\r\nhel"));
+    peer.receive(format!("+FULLRESYNC {OTHER_ID} 0\r\n$5\r\nhel"));
     assert_eq!(peer.link.sync_progress(), Some((5, 3)));
-    peer.hear("lo*");
+    peer.receive("lo*");
     assert_eq!(peer.payload, b"hello");
     assert_eq!(peer.input, b"*");
     assert_eq!(peer.take_done().last(), Some(&Action::End));
@@ -190,12 +190,12 @@ fn a_full_resync_of_a_size() {
 
 /// The initial offset must leave room for the stream to grow.
 #[test]
-fn an_offset_that_leaves_no_room_for_a_stream_is_none() {
+fn an_offset_too_close_to_overflow_is_rejected() {
     for (offset, taken) in [(MAX_FIRST_OFFSET, true), (MAX_FIRST_OFFSET + 1, false), (u64::MAX, false)] {
         let mut peer = Peer::new(settings(), None);
         peer.greet();
         peer.take_done();
-        peer.hear(format!("+FULLRESYNC {ID} {offset}\r\n"));
+        peer.receive(format!("+FULLRESYNC {ID} {offset}\r\n"));
         assert_eq!(peer.take_done(), [Action::FullResync(taken.then(|| position(offset)))], "{offset}");
     }
 }
@@ -210,16 +210,16 @@ fn a_partial_resync_may_change_the_id() {
         let mut peer = Peer::new(settings(), Some(position(99)));
         assert_eq!(peer.greet(), format!("PSYNC {ID} 100"));
         peer.piece = 1;
-        peer.hear(answer + "*1\r\n");
+        peer.receive(answer + "*1\r\n");
         assert_eq!(peer.take_done(), [Action::Continue { new_id }]);
         assert!(peer.link.is_streaming());
         assert_eq!(peer.input, b"*1\r\n");
-        assert_eq!(peer.take_said(), [""; 0]);
+        assert_eq!(peer.take_sent(), [""; 0]);
         peer.tick(ACK_INTERVAL_MS);
-        assert_eq!(peer.take_said(), ["REPLCONF ACK 77"]);
+        assert_eq!(peer.take_sent(), ["REPLCONF ACK 77"]);
         peer.handle(Event::Acknowledge { applied: 80 });
         peer.tick(ACK_INTERVAL_MS - 1);
-        assert_eq!(peer.take_said(), ["REPLCONF ACK 80"]);
+        assert_eq!(peer.take_sent(), ["REPLCONF ACK 80"]);
     }
 }
 
@@ -228,7 +228,7 @@ fn a_primary_that_is_not_ready_is_asked_again() {
     for answer in ["-NOMASTERLINK Can't SYNC while not connected with my master\r\n", "-LOADING later\r\n"] {
         let mut peer = Peer::new(settings(), None);
         peer.greet();
-        peer.hear(answer);
+        peer.receive(answer);
         assert_eq!(peer.take_done(), [Action::Close]);
         peer.tick(RETRY_MS - 1);
         assert_eq!(peer.take_done(), []);
@@ -238,25 +238,25 @@ fn a_primary_that_is_not_ready_is_asked_again() {
 }
 
 #[test]
-fn a_primary_without_psync_gives_its_snapshot_all_the_same() {
+fn a_primary_without_psync_still_sends_its_snapshot() {
     let mut peer = Peer::new(settings(), None);
     peer.greet();
-    peer.hear("-ERR unknown command 'PSYNC'\r\n");
-    assert_eq!(peer.take_said(), ["SYNC"]);
+    peer.receive("-ERR unknown command 'PSYNC'\r\n");
+    assert_eq!(peer.take_sent(), ["SYNC"]);
     assert_eq!(peer.take_done(), [Action::FullResync(None)]);
-    peer.hear("\n$2\r\nab");
+    peer.receive("\n$2\r\nab");
     assert_eq!(peer.take_done(), [Action::Begin { size: Some(2) }, Action::End]);
     peer.handle(Event::Installed);
     peer.tick(5 * ACK_INTERVAL_MS);
-    assert_eq!(peer.take_said(), [""; 0], "it would not understand an offset");
+    assert_eq!(peer.take_sent(), [""; 0], "it would not understand an offset");
     assert_eq!(peer.link.resume, None);
 }
 
 #[test]
-fn what_is_wrong_ends_the_attempt() {
+fn a_bad_reply_ends_the_attempt() {
     let refused = |bytes: &str, settings: Settings| {
         let mut peer = Peer::new(settings, None);
-        peer.hear(bytes);
+        peer.receive(bytes);
         assert_eq!(peer.take_done().last(), Some(&Action::Close), "{bytes:?}");
         assert_eq!(peer.link.state(), LinkState::Connect);
     };
@@ -275,7 +275,7 @@ fn silence_ends_every_state() {
     let quiet = |stage: &[&str]| {
         let mut peer = Peer::new(settings(), Some(position(5)));
         for part in stage {
-            peer.hear(part);
+            peer.receive(part);
         }
         peer.take_done();
         peer.tick(limit);
@@ -294,27 +294,27 @@ fn silence_ends_every_state() {
     quiet(&[greeted, "+FULLRESYNC ", ID, " 1\r\n"]);
     quiet(&[greeted, "+FULLRESYNC ", ID, " 1\r\n", "$10\r\nabc"]);
     let mut peer = Peer::new(settings(), None);
-    peer.hear(format!("{greeted}+FULLRESYNC {ID} 1\r\n$1\r\na"));
+    peer.receive(format!("{greeted}+FULLRESYNC {ID} 1\r\n$1\r\na"));
     peer.take_done();
-    peer.take_said();
+    peer.take_sent();
     peer.tick(3 * limit);
     assert_eq!(peer.take_done(), [], "loading may take its time");
-    assert_eq!(peer.take_said(), [""], "but says that it lives");
+    assert_eq!(peer.take_sent(), [""], "but says that it lives");
 }
 
 #[test]
 fn a_lost_stream_is_resumed_at_once_and_a_lost_snapshot_after_a_pause() {
     let mut peer = Peer::new(settings(), Some(position(5)));
     peer.greet();
-    peer.hear("+CONTINUE\r\n");
+    peer.receive("+CONTINUE\r\n");
     peer.take_done();
     peer.handle(Event::Ended(None));
     assert_eq!((peer.take_done(), peer.link.down_since_ms), (vec![Action::Close, Action::Connect], Some(0)));
     peer.link.resume = Some(position(50));
     peer.handle(Event::Connected);
-    peer.take_said();
+    peer.take_sent();
     assert_eq!(peer.greet(), format!("PSYNC {ID} 51"));
-    peer.hear(format!("+FULLRESYNC {ID} 1\r\n$10\r\nabc"));
+    peer.receive(format!("+FULLRESYNC {ID} 1\r\n$10\r\nabc"));
     peer.take_done();
     peer.handle(Event::Ended(Some("reset")));
     assert_eq!(peer.take_done(), [Action::Close]);
@@ -328,15 +328,15 @@ fn a_lost_stream_is_resumed_at_once_and_a_lost_snapshot_after_a_pause() {
 fn a_whole_snapshot_outlives_its_connection() {
     let mut peer = Peer::new(settings(), None);
     peer.greet();
-    peer.hear(format!("+FULLRESYNC {ID} 9\r\n$3\r\nabc"));
+    peer.receive(format!("+FULLRESYNC {ID} 9\r\n$3\r\nabc"));
     peer.take_done();
     peer.handle(Event::Ended(Some("reset")));
     peer.tick(100 * RETRY_MS);
     assert_eq!((peer.take_done(), peer.link.state()), (vec![Action::HangUp], LinkState::Sync));
     peer.handle(Event::Installed);
-    assert_eq!((peer.take_done(), peer.take_said()), (vec![Action::Close, Action::Connect], Vec::new()));
+    assert_eq!((peer.take_done(), peer.take_sent()), (vec![Action::Close, Action::Connect], Vec::new()));
     peer.handle(Event::Connected);
-    peer.take_said();
+    peer.take_sent();
     assert_eq!(peer.greet(), format!("PSYNC {ID} 10"));
 }
 
@@ -346,7 +346,7 @@ fn a_failover_is_asked_for_once() {
         let mut peer = Peer::new(settings(), Some(position(5)));
         peer.link.failover = true;
         assert_eq!(peer.greet(), format!("PSYNC {ID} 6 FAILOVER"));
-        peer.hear(answer);
+        peer.receive(answer);
         assert!(peer.take_done().contains(&Action::Failover { accepted }));
         assert!(!peer.link.failover);
     }
@@ -362,24 +362,24 @@ fn refused(peer: &mut Peer) -> u64 {
         peer.tick(RETRY_MS);
     }
     peer.handle(Event::Connected);
-    peer.take_said();
+    peer.take_sent();
     assert_eq!(peer.greet(), "PSYNC ? -1");
     peer.now_ms - from_ms
 }
 
 fn install(peer: &mut Peer) {
-    peer.hear(format!("+FULLRESYNC {ID} 90\r\n$3\r\nabc"));
+    peer.receive(format!("+FULLRESYNC {ID} 90\r\n$3\r\nabc"));
     peer.handle(Event::Installed);
     assert!(peer.link.is_streaming() && peer.link.refused.is_none());
     peer.take_done();
-    peer.take_said();
+    peer.take_sent();
 }
 
 #[test]
 fn a_stream_that_cannot_be_followed_is_not_asked_for_again() {
     let mut peer = Peer::new(settings(), Some(position(5)));
     peer.greet();
-    peer.hear("+CONTINUE\r\n");
+    peer.receive("+CONTINUE\r\n");
     peer.take_done();
     assert_eq!(refused(&mut peer), REFUSED_PAUSE_MS);
     // The stream is not requested again even if the snapshot fails to arrive.
@@ -387,7 +387,7 @@ fn a_stream_that_cannot_be_followed_is_not_asked_for_again() {
     peer.tick(RETRY_MS);
     assert_eq!(peer.take_done(), [Action::Close, Action::Connect]);
     peer.handle(Event::Connected);
-    peer.take_said();
+    peer.take_sent();
     assert_eq!(peer.greet(), "PSYNC ? -1");
     install(&mut peer);
     assert_eq!(refused(&mut peer), 2 * REFUSED_PAUSE_MS, "it comes again and again");

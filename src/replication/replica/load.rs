@@ -28,11 +28,11 @@ pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 const PARCEL_BYTES: usize = 128 * 1024;
 
 /// The first byte of the frame format.
-const FIRST_OF_FRAMES: u8 = b'B';
+const FRAMES_FIRST_BYTE: u8 = b'B';
 
 /// The replication stream position at which a snapshot was taken.
 #[derive(Clone, Debug)]
-pub struct Placed {
+pub struct SnapshotPosition {
     pub id: String,
     pub offset: u64,
     /// The stream's selected database at that position.
@@ -134,7 +134,7 @@ impl Loader {
             verify,
             databases,
             database: 0,
-            runs: (0..slots.cores()).map(|_| Run::default()).collect(),
+            runs: (0..slots.shard_count()).map(|_| Run::default()).collect(),
             slots,
             libraries: Vec::new(),
             ready: VecDeque::new(),
@@ -163,15 +163,15 @@ impl Loader {
     }
 
     /// Returns the snapshot's stream position, if the file records one.
-    pub fn placed(&self) -> Option<Placed> {
+    pub fn position(&self) -> Option<SnapshotPosition> {
         let (id, offset) = self.replication_id.clone().zip(self.replication_offset)?;
-        Some(Placed { id, offset, db: self.summary.stream_database })
+        Some(SnapshotPosition { id, offset, db: self.summary.stream_database })
     }
 
     /// Replaces the slot map. Call it only before anything is fed.
     pub fn set_slots(&mut self, slots: SlotMap) {
         debug_assert_eq!(self.taken, 0);
-        self.runs.resize_with(slots.cores(), Run::default);
+        self.runs.resize_with(slots.shard_count(), Run::default);
         self.slots = slots;
     }
 
@@ -181,12 +181,12 @@ impl Loader {
     }
 
     /// Whether the shards have loaded everything that was posted.
-    pub fn is_taken_in(&self) -> bool {
+    pub fn is_drained(&self) -> bool {
         self.in_flight == 0
     }
 
     /// Records that a shard has loaded a parcel of `bytes` bytes.
-    pub fn taken_in(&mut self, bytes: usize) {
+    pub fn on_parcel_loaded(&mut self, bytes: usize) {
         debug_assert!(bytes <= self.in_flight);
         self.in_flight = self.in_flight.saturating_sub(bytes);
     }
@@ -195,7 +195,7 @@ impl Loader {
     pub fn feed(&mut self, input: &[u8]) -> Result<(), LoadError> {
         let Some(first) = input.first() else { return Ok(()) };
         if matches!(self.form, SnapshotReader::Unknown) {
-            self.form = if *first == FIRST_OF_FRAMES {
+            self.form = if *first == FRAMES_FIRST_BYTE {
                 SnapshotReader::Frames(FrameReader::new(self.max_string_bytes))
             } else {
                 SnapshotReader::Rdb(Box::new(Reader::new(self.max_string_bytes, self.verify)))
@@ -262,7 +262,7 @@ impl Loader {
             Item::Record { offset, record } => self.record(*offset, record),
             Item::SelectDb(database) => self.select(*database, end)?,
             Item::Aux { .. } if self.only_counts => {}
-            Item::Aux { key, value } => self.note(key, value),
+            Item::Aux { key, value } => self.aux_field(key, value),
             Item::FunctionLibrary { code } => self.libraries.push(code.to_vec()),
             Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::SlotImport | Item::End => {}
         }
@@ -296,7 +296,7 @@ impl Loader {
     }
 
     /// Handles an auxiliary field.
-    fn note(&mut self, key: &[u8], value: &[u8]) {
+    fn aux_field(&mut self, key: &[u8], value: &[u8]) {
         let text = String::from_utf8_lossy(value);
         match key {
             b"repl-stream-db" => {
@@ -318,7 +318,7 @@ impl Loader {
 
     #[inline]
     fn record(&mut self, offset: u64, record: &Record<'_>) {
-        let shard = self.slots.core_of_key(&record.key);
+        let shard = self.slots.shard_of_key(&record.key);
         if self.runs[shard].database != self.database {
             self.dispatch(shard);
             self.runs[shard].database = self.database;

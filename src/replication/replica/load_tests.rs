@@ -56,7 +56,7 @@ fn load(bytes: &[u8], piece: usize) -> Result<(Loaded, Summary), LoadError> {
     }
     let summary = loader.finish()?;
     take(&mut loader, &mut found);
-    assert!(loader.is_taken_in());
+    assert!(loader.is_drained());
     assert_eq!(loader.taken, bytes.len() as u64);
     found.sort();
     Ok((found, summary))
@@ -66,7 +66,7 @@ fn take(loader: &mut Loader, found: &mut Vec<(u16, Vec<u8>)>) {
     while let Some((shard, parcel)) = loader.ready.pop_front() {
         let mut scratch = Vec::new();
         let mut add = |database: u16, key: &[u8]| {
-            assert_eq!(SlotMap::even(SHARDS).core_of_key(key), shard);
+            assert_eq!(SlotMap::even(SHARDS).shard_of_key(key), shard);
             found.push((database, key.to_vec()));
         };
         match &parcel {
@@ -78,7 +78,7 @@ fn take(loader: &mut Loader, found: &mut Vec<(u16, Vec<u8>)>) {
                 .expect("sound")
                 .for_each(|record| add(frame.db(), &record.expect("whole").key)),
         }
-        loader.taken_in(parcel.len());
+        loader.on_parcel_loaded(parcel.len());
     }
 }
 
@@ -99,11 +99,11 @@ fn an_rdb_stream_goes_to_the_shards_that_own_its_keys() {
 }
 
 #[test]
-fn frames_travel_whole_or_are_opened() {
+fn frames_are_forwarded_or_decoded() {
     let (mut encoder, mut totals) = (FrameEncoder::default(), Totals::default());
     let mut bytes = Preamble { databases: 16, shards: 2, keys: 10, stream_db: 7 }.encode();
     // One frame has the keys of one shard, the other has keys of all shards.
-    let of_first: Vec<usize> = (0..1000).filter(|n| SlotMap::even(SHARDS).core_of_key(&key(*n)) == 0).collect();
+    let of_first: Vec<usize> = (0..1000).filter(|n| SlotMap::even(SHARDS).shard_of_key(&key(*n)) == 0).collect();
     let rest: Vec<usize> = (0..1000).filter(|n| !of_first.contains(n)).collect();
     let last_of_first = SlotMap::even(SHARDS).range_of(0).end - 1;
     for (keys, slots) in [(&of_first, 0..=last_of_first), (&rest, 0..=slots::SLOTS - 1)] {
@@ -123,7 +123,7 @@ fn frames_travel_whole_or_are_opened() {
 }
 
 #[test]
-fn what_is_cut_or_damaged_is_refused() {
+fn truncated_or_damaged_snapshots_are_refused() {
     let bytes = rdb(50);
     for end in 0..bytes.len() {
         assert!(load(&bytes[..end], 100).is_err(), "cut at {end}");
@@ -140,7 +140,7 @@ fn what_is_cut_or_damaged_is_refused() {
 }
 
 #[test]
-fn a_loader_says_when_it_has_given_out_enough() {
+fn a_loader_is_full_at_its_in_flight_limit() {
     let mut writer = StreamWriter::new(false);
     let header =
         Header { is_base: false, redis_version: "7", created_s: 0, used_memory_bytes: 0, position: None, sizes: &[] };
@@ -153,9 +153,9 @@ fn a_loader_says_when_it_has_given_out_enough() {
         loader.feed(&run).expect("sound");
         fed += 1000;
     }
-    assert!(!loader.is_taken_in());
+    assert!(!loader.is_drained());
     let posted: usize = loader.ready.iter().map(|(_, parcel)| parcel.len()).sum();
     assert!((IN_FLIGHT_BYTES..2 * IN_FLIGHT_BYTES).contains(&posted));
     take(&mut loader, &mut Vec::new());
-    assert!(loader.is_taken_in() && !loader.is_full());
+    assert!(loader.is_drained() && !loader.is_full());
 }

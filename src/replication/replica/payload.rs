@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_ends_where_it_says() {
+    fn a_payload_ends_at_its_announced_length() {
         for piece in 1..8 {
             assert_eq!(receive(Payload::of_length(5), b"hello*1", || piece), (b"hello".to_vec(), 5, true));
         }

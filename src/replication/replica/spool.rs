@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spool_gives_back_what_it_took_and_has_no_name() {
+    fn a_spool_returns_its_bytes_and_is_unlinked() {
         let directory = std::env::temp_dir().join(format!("basalt-spool-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("a directory");
         let taken = |later| directory.join(format!("temp-{}.{}.rdb", 7 + later, std::process::id()));

@@ -11,21 +11,21 @@ use crate::base::random::random_hex;
 use crate::journal::stream::Stream;
 
 #[derive(Default)]
-pub enum Standing {
+pub enum PositionState {
     /// The data matches the end of the node's own stream.
     #[default]
     Known,
     /// A command from the primary has failed here, so the data belongs to no history.
-    Differs,
+    Diverged,
     /// The data was dropped for a snapshot that has not been installed.
     Dropped,
     /// The shards are installing a snapshot. The stream after it continues in `database`.
     Replacing { position: Option<Position>, database: u16 },
 }
 
-impl Standing {
+impl PositionState {
     pub fn is_known(&self) -> bool {
-        matches!(self, Standing::Known)
+        matches!(self, PositionState::Known)
     }
 
     /// Returns the stream offset to report: `offset`, or 0 if the position is unknown.
@@ -35,16 +35,16 @@ impl Standing {
 
     /// Records that the snapshot is installed. Returns its position and the database in which the stream continues.
     pub fn replaced(&mut self) -> Option<(Position, u16)> {
-        let Standing::Replacing { position, database } = self else { return None };
+        let PositionState::Replacing { position, database } = self else { return None };
         // If the primary reported no position, start a fresh history, from which no partial resync is possible.
         let replaced = (position.take().unwrap_or_else(|| Position { id: random_hex(), offset: 0 }), *database);
-        *self = Standing::Known;
+        *self = PositionState::Known;
         Some(replaced)
     }
 
     /// Whether a snapshot is about to replace the data.
     pub fn is_being_replaced(&self) -> bool {
-        matches!(self, Standing::Replacing { .. })
+        matches!(self, PositionState::Replacing { .. })
     }
 
     /// Returns the position from which a link can resume. `stream` is the node's own stream.

@@ -222,14 +222,14 @@ pub struct Stream {
     /// The buffer that is lent out, and its length at that time.
     lent: Option<(Lent, usize)>,
     /// The input is a file, whose `#` annotation lines are not part of the stream.
-    has_notes: bool,
+    has_annotations: bool,
     /// The last two replication IDs named by annotations, with their start offsets.
-    noted: VecDeque<(String, u64)>,
+    annotated_ids: VecDeque<(String, u64)>,
     /// The last annotation other than a timestamp was [`Annotation::Closed`].
     is_closed: bool,
     has_foreign_commands: bool,
     /// Bytes of annotations inside the unconsumed block.
-    block_note_bytes: usize,
+    block_annotation_bytes: usize,
     /// Slot migration commands, which are not units. The consumer of units drains these too.
     pub migration_notes: Vec<OwnedArgs>,
 }
@@ -257,23 +257,23 @@ impl Stream {
             max_block_bytes: MAX_UNIT_BYTES,
             databases: u16::MAX,
             lent: None,
-            has_notes: false,
-            noted: VecDeque::new(),
+            has_annotations: false,
+            annotated_ids: VecDeque::new(),
             is_closed: false,
             has_foreign_commands: false,
-            block_note_bytes: 0,
+            block_annotation_bytes: 0,
             migration_notes: Vec::new(),
         }
     }
 
     /// Makes the parser skip annotations, for input from an append-only file.
-    pub fn pass_over_notes(&mut self) {
-        self.has_notes = true;
+    pub fn skip_annotations(&mut self) {
+        self.has_annotations = true;
     }
 
     /// Takes the last replication IDs named by annotations since the previous call, with their start offsets.
-    pub fn take_noted(&mut self) -> VecDeque<(String, u64)> {
-        std::mem::take(&mut self.noted)
+    pub fn take_annotated_ids(&mut self) -> VecDeque<(String, u64)> {
+        std::mem::take(&mut self.annotated_ids)
     }
 
     /// Whether another server has appended to the file. [`Stream::take_annotated_ids`] then returns only the IDs named
@@ -315,7 +315,7 @@ impl Stream {
     /// Returns the unconsumed bytes including annotations: the distance in the file back to the end of the last
     /// consumed unit.
     pub fn pending_file_bytes(&self) -> u64 {
-        (self.pending_bytes() + self.block_note_bytes) as u64
+        (self.pending_bytes() + self.block_annotation_bytes) as u64
     }
 
     // Receiving
@@ -422,7 +422,7 @@ impl Stream {
         self.consumed_splices = self.splices.len();
         self.database = self.parsed_database;
         self.found = None;
-        self.block_note_bytes = 0;
+        self.block_annotation_bytes = 0;
     }
 
     /// Passes the bytes of all units consumed since the last call to `f`, in order.
@@ -447,15 +447,15 @@ impl Stream {
     /// Parses until a unit is complete.
     fn find(&mut self) -> Result<Option<Found>, StreamError> {
         loop {
-            while self.has_notes && self.parser.is_idle() {
+            while self.has_annotations && self.parser.is_idle() {
                 match self.buf.get(self.parsed).copied() {
                     Some(b'*') if self.is_closed => {
                         self.has_foreign_commands = true;
-                        self.noted.clear();
+                        self.annotated_ids.clear();
                         break;
                     }
                     Some(b'*') => break,
-                    Some(b'#') if self.take_note()? => {}
+                    Some(b'#') if self.take_annotation()? => {}
                     Some(b'#') | None => return Ok(None),
                     Some(byte) => return Err(StreamError::NoCommand(byte)),
                 }
@@ -476,7 +476,7 @@ impl Stream {
 
     /// Removes an annotation line from the buffer. Returns false if the line is incomplete.
     #[cold]
-    fn take_note(&mut self) -> Result<bool, StreamError> {
+    fn take_annotation(&mut self) -> Result<bool, StreamError> {
         let rest = &self.buf[self.parsed..];
         let Some(length) = rest.iter().take(annotations::MAX_LINE_BYTES).position(|byte| *byte == b'\n') else {
             return if rest.len() < annotations::MAX_LINE_BYTES {
@@ -490,7 +490,7 @@ impl Stream {
         self.is_closed |= matches!(note, Some(Annotation::Closed));
         if let Some(Annotation::Position(position)) = note {
             self.is_closed = false;
-            let (selecting, after) = (annotations::selecting(position.db), &self.buf[range.end..]);
+            let (selecting, after) = (annotations::select_command(position.db), &self.buf[range.end..]);
             if after.len() < selecting.len() && selecting.starts_with(after) {
                 return Ok(false);
             }
@@ -502,16 +502,16 @@ impl Stream {
                     self.database = self.parsed_database;
                 }
             }
-            if self.noted.back().is_none_or(|(id, _)| id != position.replication_id) {
-                self.noted.push_back((position.replication_id.to_owned(), position.offset));
+            if self.annotated_ids.back().is_none_or(|(id, _)| id != position.replication_id) {
+                self.annotated_ids.push_back((position.replication_id.to_owned(), position.offset));
             }
-            if self.noted.len() > 2 {
-                self.noted.pop_front();
+            if self.annotated_ids.len() > 2 {
+                self.annotated_ids.pop_front();
             }
         }
         self.received -= range.len() as u64;
         if self.queue.open {
-            self.block_note_bytes += range.len();
+            self.block_annotation_bytes += range.len();
         }
         self.buf.drain(range);
         Ok(true)
@@ -696,7 +696,7 @@ mod tests {
 
     /// A lower limit than the primary's would break the link, and every snapshot, at the first such value.
     #[test]
-    fn a_value_may_be_as_long_as_a_primary_takes_it() {
+    fn the_value_size_limit_matches_the_primary() {
         for (bytes, taken) in [(MAX_STRING_BYTES, true), (MAX_STRING_BYTES + 1, false)] {
             let mut stream = Stream::new(0, 0);
             stream.feed(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${bytes}\r\n").as_bytes());
@@ -767,7 +767,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_followed_is_an_error() {
+    fn an_invalid_stream_is_an_error() {
         let error = |bytes: &[u8]| {
             let mut stream = Stream::new(0, 0);
             stream.set_databases(16);

@@ -19,7 +19,7 @@ use super::io::RECEIVE_BYTES;
 use super::link::{Event, Position};
 use super::load::{Loader, Summary};
 use super::spool::Spool;
-use super::standing::Standing;
+use super::standing::PositionState;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::DisklessLoad;
@@ -53,7 +53,7 @@ pub struct Sync {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Asked,
+    Announced,
     /// Waiting for `waiting` shards to report their key counts.
     Deciding {
         waiting: usize,
@@ -76,7 +76,7 @@ impl Sync {
         Sync {
             id,
             position,
-            stage: Stage::Asked,
+            stage: Stage::Announced,
             mode: Loading::No,
             spool: None,
             early: Vec::new(),
@@ -95,7 +95,7 @@ impl Sync {
     /// Whether more snapshot bytes can be processed.
     pub fn wants_bytes(&self) -> bool {
         match self.stage {
-            Stage::Asked | Stage::Receiving => true,
+            Stage::Announced | Stage::Receiving => true,
             Stage::Loading => self.spool.is_none() && !self.loader.is_full(),
             Stage::Deciding { .. } | Stage::Postponed | Stage::Beginning | Stage::Installing => false,
         }
@@ -123,7 +123,7 @@ impl Sync {
 
 impl Replication {
     /// Starts a sync, because the primary has announced a snapshot for `position`.
-    pub(super) fn sync_asked(&mut self, position: Option<Position>) {
+    pub(super) fn on_sync_announced(&mut self, position: Option<Position>) {
         let config = &self.config;
         let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
         let loader = Loader::new(self.replica.applier.slots().clone(), databases, MAX_STRING_BYTES, config.rdbchecksum);
@@ -132,7 +132,7 @@ impl Replication {
     }
 
     /// Handles the start of the payload. Counts the local keys, which determine how it is loaded.
-    pub(super) fn sync_begins(&mut self, io: &mut ShardIo, size: Option<u64>) {
+    pub(super) fn on_payload_start(&mut self, io: &mut ShardIo, size: Option<u64>) {
         let shards = io.shards();
         let Some(sync) = &mut self.replica.sync else { return };
         sync.size = size;
@@ -146,7 +146,7 @@ impl Replication {
     }
 
     /// Handles a shard's key count: `more` keys, of which about `due` have expired.
-    pub(in crate::replication) fn sync_counted(&mut self, io: &mut ShardIo, id: u64, more: usize, due: usize) {
+    pub(in crate::replication) fn on_keys_counted(&mut self, io: &mut ShardIo, id: u64, more: usize, due: usize) {
         if let Some(sync) = self.replica.sync_of(id)
             && let Stage::Deciding { waiting, keys, expired } = &mut sync.stage
         {
@@ -196,7 +196,7 @@ impl Replication {
             }
             Err(error) => {
                 warn!("Opening the temp file needed for MASTER <-> REPLICA synchronization: {error}");
-                self.tell_link(io, Event::Failed);
+                self.drive_link(io, Event::Failed);
             }
         }
     }
@@ -216,7 +216,7 @@ impl Replication {
                     warn!(
                         "Write error or short write writing to the DB dump file needed for MASTER <-> REPLICA synchronization: {error}"
                     );
-                    self.tell_link(io, Event::Failed);
+                    self.drive_link(io, Event::Failed);
                 }
             }
             (Stage::Loading, None) => self.sync_feed(io, bytes),
@@ -225,7 +225,7 @@ impl Replication {
     }
 
     /// Handles the end of the snapshot's payload.
-    pub(super) fn sync_ended(&mut self, io: &mut ShardIo) {
+    pub(super) fn on_payload_end(&mut self, io: &mut ShardIo) {
         if self.guard_end(io)
             && let Some(sync) = &mut self.replica.sync
         {
@@ -245,7 +245,7 @@ impl Replication {
                 Ok(()) => self.sync_load(io),
                 Err(error) => {
                     warn!("The temporary snapshot file cannot be read: {error}");
-                    self.tell_link(io, Event::Failed);
+                    self.drive_link(io, Event::Failed);
                 }
             },
             (Stage::Loading, None) => self.sync_finish(io),
@@ -259,7 +259,7 @@ impl Replication {
     fn sync_load(&mut self, io: &mut ShardIo) {
         let own_id = self.primary.machine.stream().history().id().to_owned();
         let Some(sync) = &mut self.replica.sync else { return };
-        if self.ending.is_some() {
+        if self.shutdown.is_some() {
             sync.stage = Stage::Postponed;
             return;
         }
@@ -272,12 +272,12 @@ impl Replication {
         let (id, mode) = (sync.id, sync.mode);
         if !swaps {
             info!("MASTER <-> REPLICA sync: Flushing old data");
-            self.forget_position(io, Standing::Dropped);
+            self.forget_position(io, PositionState::Dropped);
         }
         self.barrier(
             io,
             BarrierWork::BeginLoading { id, mode, flushes: !swaps },
-            Box::new(move |replication, io, _| replication.sync_loads(io, id)),
+            Box::new(move |replication, io, _| replication.on_load_started(io, id)),
         );
     }
 
@@ -289,15 +289,15 @@ impl Replication {
     }
 
     /// Records that the data no longer belongs to any history.
-    pub(super) fn forget_position(&mut self, io: &mut ShardIo, standing: Standing) {
+    pub(super) fn forget_position(&mut self, io: &mut ShardIo, standing: PositionState) {
         self.data_replaced(io);
-        self.replica.standing = standing;
-        self.resume_from_here();
-        self.tell_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset: 0 });
+        self.replica.position_state = standing;
+        self.update_resume_position();
+        self.drive_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset: 0 });
     }
 
     /// Starts feeding the loader once all shards are ready.
-    fn sync_loads(&mut self, io: &mut ShardIo, id: u64) {
+    fn on_load_started(&mut self, io: &mut ShardIo, id: u64) {
         let Some(sync) = self.replica.sync_of(id) else { return };
         info!("MASTER <-> REPLICA sync: Loading DB in memory");
         sync.stage = Stage::Loading;
@@ -326,7 +326,7 @@ impl Replication {
                 Ok(read) => self.sync_feed(io, &buffer[..read]),
                 Err(error) => {
                     warn!("The temporary snapshot file cannot be read: {error}");
-                    self.tell_link(io, Event::Failed);
+                    self.drive_link(io, Event::Failed);
                 }
             }
         }
@@ -359,7 +359,7 @@ impl Replication {
         result: Result<(), String>,
     ) {
         let Some(sync) = self.replica.sync_of(id) else { return };
-        sync.loader.taken_in(bytes);
+        sync.loader.on_parcel_loaded(bytes);
         if let Err(error) = result {
             return self.sync_failed(io, &error);
         }
@@ -389,7 +389,7 @@ impl Replication {
         let Some(sync) = &self.replica.sync else { return };
         let from = if sync.spool.is_some() { "disk" } else { "socket" };
         warn!("Failed trying to load the MASTER synchronization DB from {from}: {error}");
-        self.tell_link(io, Event::Failed);
+        self.drive_link(io, Event::Failed);
     }
 
     // Installing
@@ -397,13 +397,13 @@ impl Replication {
     /// Installs the snapshot if the shards have loaded all of it.
     fn sync_install(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
-        if sync.stage != Stage::Loading || sync.summary.is_none() || !sync.loader.is_taken_in() {
+        if sync.stage != Stage::Loading || sync.summary.is_none() || !sync.loader.is_drained() {
             return;
         }
         sync.stage = Stage::Installing;
         let id = sync.id;
         let database = sync.summary.unwrap_or_default().stream_database;
-        self.replica.standing = Standing::Replacing { position: sync.position.clone(), database };
+        self.replica.position_state = PositionState::Replacing { position: sync.position.clone(), database };
         let took_ms = clock::unix_ms().saturating_sub(sync.started_ms);
         let keys = sync.summary.unwrap_or_default().keys;
         info!("Done loading RDB, keys loaded: {keys}, in {:.3} seconds", took_ms as f64 / 1000.0);
@@ -419,16 +419,16 @@ impl Replication {
 
     /// Resumes replication once the loaded data has replaced the old.
     fn sync_installed(&mut self, io: &mut ShardIo) {
-        let Some((Position { id, offset }, database)) = self.replica.standing.replaced() else { return };
+        let Some((Position { id, offset }, database)) = self.replica.position_state.replaced() else { return };
         self.data_replaced(io);
         self.on_data_synchronised();
         self.forget_inherited();
-        self.tell_primary(io, PrimaryEvent::NewHistory { id, offset });
-        self.stand_at(offset, database);
+        self.drive_primary(io, PrimaryEvent::NewHistory { id, offset });
+        self.reset_stream_to(offset, database);
         self.replica.sync = None;
         self.take_early_stream();
         self.replica.note_in_sync();
-        self.tell_link(io, Event::Installed);
+        self.drive_link(io, Event::Installed);
         if self.replica.is_streaming() {
             self.apply_stream(io);
             self.receive(io);
@@ -436,7 +436,7 @@ impl Replication {
             // The shards assumed that the link was up when they installed the snapshot.
             self.order_all(io, || Order::LinkIsUp(false));
         }
-        self.link_may_have_ended(io);
+        self.try_finish_closing_link(io);
     }
 
     /// Aborts the sync in progress, if any. The shards drop what they have loaded before any later cut.
@@ -451,7 +451,7 @@ impl Replication {
                 BarrierWork::AbortLoading { id },
                 Box::new(|replication, io, _| {
                     replication.replica.aborting -= 1;
-                    replication.link_may_have_ended(io);
+                    replication.try_finish_closing_link(io);
                 }),
             );
         }

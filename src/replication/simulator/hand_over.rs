@@ -38,10 +38,10 @@ impl Node {
     }
 
     /// Reverts to primary after an aborted hand-over.
-    pub fn take_back(&mut self, world: &mut World) {
+    pub fn revert_to_primary(&mut self, world: &mut World) {
         self.asks_for_takeover = false;
         self.is_paused = false;
-        self.owed = world.handed_over.get(&self.id).cloned();
+        self.expected_data = world.handed_over.get(&self.id).cloned();
         match self.role {
             Role::Demoting { .. } => self.returns_when_demoted = true,
             Role::Primary | Role::Replica | Role::Promoting => self.promote(world),
@@ -50,7 +50,7 @@ impl Node {
 
     /// Checks, at each promotion, that the node has the data that it must have.
     pub fn check_hand_over(&mut self, world: &mut World) {
-        if let Some(owed) = self.owed.take() {
+        if let Some(owed) = self.expected_data.take() {
             assert_eq!(self.all(), owed, "node {} lacks acknowledged writes after a hand-over", self.id);
             world.summary.hand_overs += 1;
         }

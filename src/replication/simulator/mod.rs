@@ -36,7 +36,7 @@ use self::truth::Truth;
 use self::wire::{Phase, Wires};
 use crate::commands::lookup::Commands;
 use crate::config::OutputLimit;
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 use crate::replication::primary::{Event as PrimaryEvent, Settings};
 use crate::replication::replica::link::Event as LinkEvent;
 use crate::shard::simulator::{number_from, seeds};
@@ -47,7 +47,7 @@ const STEPS_AFTER_FAULT: u64 = 100;
 
 /// Parameters that the seed chooses once per history.
 #[derive(Debug)]
-struct Setting {
+struct Parameters {
     nodes: usize,
     /// The number of steps before healing starts.
     steps: u64,
@@ -60,17 +60,17 @@ struct Setting {
     fault_every: usize,
 }
 
-impl Setting {
-    fn roll(dice: &mut Dice) -> Setting {
-        let (value_bytes, piece_bytes) = [(0, 4), (10, 50), (200, 3000), (6000, 40_000)][dice.below(4)];
-        Setting {
-            nodes: 2 + dice.below(3),
-            steps: 300 + dice.below(1500) as u64,
+impl Parameters {
+    fn roll(rng: &mut Rng) -> Parameters {
+        let (value_bytes, piece_bytes) = [(0, 4), (10, 50), (200, 3000), (6000, 40_000)][rng.below(4)];
+        Parameters {
+            nodes: 2 + rng.below(3),
+            steps: 300 + rng.below(1500) as u64,
             value_bytes,
             piece_bytes,
-            write_every: 2 + dice.below(30),
-            tick_every: [10, 30, 100][dice.below(3)],
-            fault_every: [0, 200, 60, 20][dice.below(4)],
+            write_every: 2 + rng.below(30),
+            tick_every: [10, 30, 100][rng.below(3)],
+            fault_every: [0, 200, 60, 20][rng.below(4)],
         }
     }
 }
@@ -134,7 +134,7 @@ const FAULTS: [Fault; 8] = [
 #[derive(Clone, Copy, Debug)]
 enum Event {
     CloseLog { node: usize, shard: usize },
-    Hear { node: usize, shard: usize },
+    Deliver { node: usize, shard: usize },
     SendChunk { node: usize, shard: usize },
     Work { node: usize, shard: usize },
     WorkAlone { node: usize },
@@ -148,7 +148,7 @@ enum Event {
 }
 
 struct Simulation {
-    setting: Setting,
+    setting: Parameters,
     faults: Faults,
     world: World,
     nodes: Vec<Node>,
@@ -159,8 +159,8 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64, faults: Faults) -> Simulation {
-        let mut dice = Dice::new(seed);
-        let mut setting = Setting::roll(&mut dice);
+        let mut rng = Rng::new(seed);
+        let mut setting = Parameters::roll(&mut rng);
         if !matches!(faults, Faults::Random) {
             setting.fault_every = 0;
             setting.steps = setting.steps.min(800);
@@ -169,45 +169,45 @@ impl Simulation {
         if is_operation {
             // Keep the operation short, so that a fault can be tried at each step.
             setting =
-                Setting { nodes: 2 + dice.below(2), value_bytes: 10, piece_bytes: 3000, write_every: 8, ..setting };
+                Parameters { nodes: 2 + rng.below(2), value_bytes: 10, piece_bytes: 3000, write_every: 8, ..setting };
         }
         let mut world = World {
             now_ms: 1000,
             truth: Truth::default(),
             wires: Wires::default(),
             settings: Settings {
-                backlog_bytes: [1 << 14, 1 << 20][dice.below(2)],
-                backlog_ttl_s: [0, 2, 3600][dice.below(3)],
-                ping_period_s: 1 + dice.below(3) as u64,
-                timeout_s: [5, 60][dice.below(2)],
-                diskless: dice.below(4) > 0,
-                diskless_delay_s: dice.below(2) as u64,
+                backlog_bytes: [1 << 14, 1 << 20][rng.below(2)],
+                backlog_ttl_s: [0, 2, 3600][rng.below(3)],
+                ping_period_s: 1 + rng.below(3) as u64,
+                timeout_s: [5, 60][rng.below(2)],
+                diskless: rng.below(4) > 0,
+                diskless_delay_s: rng.below(2) as u64,
                 output_limit: OutputLimit {
-                    hard_bytes: [0, 40_000][dice.below(2)],
-                    soft_bytes: [0, 10_000][dice.below(2)],
+                    hard_bytes: [0, 40_000][rng.below(2)],
+                    soft_bytes: [0, 10_000][rng.below(2)],
                     soft_seconds: 1,
                 },
                 ..Settings::default()
             },
             timeout_ms: 5000,
-            frames: dice.below(2) == 0,
-            swaps: dice.below(2) == 0,
-            has_unknown: dice.below(5) == 0 && !is_operation,
+            frames: rng.below(2) == 0,
+            swaps: rng.below(2) == 0,
+            has_unknown: rng.below(5) == 0 && !is_operation,
             commands: Arc::new(Commands::new()),
             up: vec![true; setting.nodes],
-            is_watched: dice.below(2) == 0,
+            is_watched: rng.below(2) == 0,
             handed_over: BTreeMap::new(),
             summary: Summary::default(),
-            dice,
+            rng,
         };
         let mut nodes = Vec::new();
         for id in 0..setting.nodes {
-            let shards = 1 + world.dice.below(3);
+            let shards = 1 + world.rng.below(3);
             nodes.push(Node::new(id, shards, &world));
         }
         let mut simulation = Simulation { setting, faults, world, nodes, steps: 0, written: 0, heals: false };
         for id in 1..simulation.nodes.len() {
-            let to = if simulation.world.dice.below(3) == 0 { id - 1 } else { 0 };
+            let to = if simulation.world.rng.below(3) == 0 { id - 1 } else { 0 };
             simulation.nodes[id].demote(to, &mut simulation.world.truth);
         }
         simulation
@@ -223,7 +223,7 @@ impl Simulation {
             }
             Faults::InLoad { after, fault, victim } => {
                 self.prepare_operation();
-                self.nodes[1].tell_link(LinkEvent::Refused("the history demands it"), &mut self.world);
+                self.nodes[1].drive_link(LinkEvent::Refused("the history demands it"), &mut self.world);
                 self.nodes[1].retry_link(&self.world);
                 self.step_until("the snapshot does not begin", |it| it.nodes[1].is_loading());
                 self.strike(after, fault, victim);
@@ -234,7 +234,7 @@ impl Simulation {
             }
         }
         self.heal();
-        self.step_until("the nodes do not converge", Simulation::is_one);
+        self.step_until("the nodes do not converge", Simulation::has_converged);
         Summary { steps: self.setting.steps, ..self.world.summary }
     }
 
@@ -263,17 +263,17 @@ impl Simulation {
 
     fn step(&mut self) {
         self.steps += 1;
-        self.harm();
-        let Setting { write_every, tick_every, value_bytes, .. } = self.setting;
-        if !self.heals && self.world.dice.below(write_every) == 0 {
+        self.inject_faults();
+        let Parameters { write_every, tick_every, value_bytes, .. } = self.setting;
+        if !self.heals && self.world.rng.below(write_every) == 0 {
             self.write(value_bytes);
         }
         let events = self.events();
         // With no event available, only the passing of time can make progress.
-        if events.is_empty() || self.world.dice.below(tick_every) == 0 {
+        if events.is_empty() || self.world.rng.below(tick_every) == 0 {
             return self.tick();
         }
-        let event = events[self.world.dice.below(events.len())];
+        let event = events[self.world.rng.below(events.len())];
         self.perform(event);
     }
 
@@ -281,7 +281,7 @@ impl Simulation {
         let takes_writes = |node: &&Node| node.is_up && node.role == Role::Primary && !node.is_paused;
         let primaries: Vec<usize> = self.nodes.iter().filter(takes_writes).map(|node| node.id).collect();
         if !primaries.is_empty() {
-            let node = primaries[self.world.dice.below(primaries.len())];
+            let node = primaries[self.world.rng.below(primaries.len())];
             self.written += 1;
             self.nodes[node].write(&mut self.world, value_bytes, self.written);
         }
@@ -290,13 +290,13 @@ impl Simulation {
     fn tick(&mut self) {
         self.world.now_ms += TICK_MS;
         for node in self.nodes.iter_mut().filter(|node| node.is_up) {
-            node.tell(PrimaryEvent::Tick, &mut self.world);
+            node.drive_primary(PrimaryEvent::Tick, &mut self.world);
             let applied = node.applier.applied();
-            node.tell_link(LinkEvent::Tick { applied }, &mut self.world);
+            node.drive_link(LinkEvent::Tick { applied }, &mut self.world);
             if node.upstream.as_ref().is_some_and(|upstream| upstream.is_up()) {
                 node.note_in_sync(&self.world);
             }
-            if self.world.dice.below(10) == 0 {
+            if self.world.rng.below(10) == 0 {
                 node.save();
             }
         }
@@ -305,7 +305,7 @@ impl Simulation {
             // While healing, an operator orders the copy. Before that, Sentinels eventually fail over.
             if self.heals {
                 self.nodes[id].obey(&self.world);
-            } else if self.world.dice.below(5) == 0 {
+            } else if self.world.rng.below(5) == 0 {
                 self.fail_over(id);
             }
         }
@@ -322,7 +322,7 @@ impl Simulation {
                     }
                 };
                 may(node.has_open_log(shard), Event::CloseLog { node: id, shard });
-                may(!node.mail[shard].is_empty(), Event::Hear { node: id, shard });
+                may(!node.mail[shard].is_empty(), Event::Deliver { node: id, shard });
                 may(node.can_send_chunk(shard), Event::SendChunk { node: id, shard });
                 may(node.has_work(shard), Event::Work { node: id, shard });
             }
@@ -354,7 +354,7 @@ impl Simulation {
                     events.push(Event::Connect { wire: wire_id });
                     continue;
                 }
-                Phase::Connecting | Phase::Refused | Phase::Front(..) | Phase::Joined => {}
+                Phase::Connecting | Phase::Refused | Phase::Handshake(..) | Phase::Joined => {}
             }
             if !wire.unsent.is_empty() {
                 events.push(Event::Transmit { wire: wire_id });
@@ -377,17 +377,17 @@ impl Simulation {
                 self.nodes[node].close_log(shard);
                 node
             }
-            Event::Hear { node, shard } => {
+            Event::Deliver { node, shard } => {
                 let mail = self.nodes[node].mail[shard].pop_front().expect("the event was possible");
-                self.nodes[node].hear(mail, world);
+                self.nodes[node].on_mail(mail, world);
                 node
             }
             Event::SendChunk { node, shard } => {
-                self.nodes[node].send_chunk(shard, &mut world.dice);
+                self.nodes[node].send_chunk(shard, &mut world.rng);
                 node
             }
             Event::Work { node, shard } => {
-                self.nodes[node].work(shard, &mut world.dice);
+                self.nodes[node].work(shard, &mut world.rng);
                 node
             }
             Event::WorkAlone { node } => {
@@ -422,11 +422,11 @@ impl Simulation {
 
     fn transmit(&mut self, id: u64) -> usize {
         let wire = self.world.wires.all.get_mut(&id).expect("the event was possible");
-        let count = 1 + self.world.dice.below(self.setting.piece_bytes.min(wire.unsent.len()));
+        let count = 1 + self.world.rng.below(self.setting.piece_bytes.min(wire.unsent.len()));
         let bytes: Vec<u8> = wire.unsent.drain(..count).collect();
         wire.to_replica.push(&bytes);
         let node = wire.primary;
-        self.nodes[node].tell(PrimaryEvent::Sent { link: id, bytes: count }, &mut self.world);
+        self.nodes[node].drive_primary(PrimaryEvent::Sent { link: id, bytes: count }, &mut self.world);
         node
     }
 
@@ -438,9 +438,9 @@ impl Simulation {
             self.world.wires.close_by_replica(id);
             return node;
         }
-        let count = 1 + self.world.dice.below(self.setting.piece_bytes.min(wire.to_replica.bytes.len()));
+        let count = 1 + self.world.rng.below(self.setting.piece_bytes.min(wire.to_replica.bytes.len()));
         let bytes: Vec<u8> = wire.to_replica.bytes.drain(..count).collect();
-        self.nodes[node].heard_upstream(&bytes, &mut self.world);
+        self.nodes[node].on_upstream_bytes(&bytes, &mut self.world);
         node
     }
 
@@ -451,27 +451,27 @@ impl Simulation {
         if wire.to_primary.bytes.is_empty() {
             self.world.wires.close_by_primary(id);
             if is_joined {
-                self.nodes[node].tell(PrimaryEvent::Closed { link: id }, &mut self.world);
+                self.nodes[node].drive_primary(PrimaryEvent::Closed { link: id }, &mut self.world);
             }
             return node;
         }
-        let count = 1 + self.world.dice.below(self.setting.piece_bytes.min(wire.to_primary.bytes.len()));
+        let count = 1 + self.world.rng.below(self.setting.piece_bytes.min(wire.to_primary.bytes.len()));
         let bytes: Vec<u8> = wire.to_primary.bytes.drain(..count).collect();
         if is_joined {
-            self.nodes[node].tell(PrimaryEvent::Received { link: id, bytes: &bytes }, &mut self.world);
+            self.nodes[node].drive_primary(PrimaryEvent::Received { link: id, bytes: &bytes }, &mut self.world);
         } else {
-            self.nodes[node].front(id, &bytes, &mut self.world);
+            self.nodes[node].on_handshake_bytes(id, &bytes, &mut self.world);
         }
         node
     }
 
     // Faults
 
-    fn harm(&mut self) {
+    fn inject_faults(&mut self) {
         match self.faults {
             _ if self.heals => {}
-            Faults::Random if self.setting.fault_every > 0 && self.world.dice.below(self.setting.fault_every) == 0 => {
-                let fault = FAULTS[self.world.dice.below(FAULTS.len())];
+            Faults::Random if self.setting.fault_every > 0 && self.world.rng.below(self.setting.fault_every) == 0 => {
+                let fault = FAULTS[self.world.rng.below(FAULTS.len())];
                 self.inflict_anywhere(fault);
             }
             Faults::One { step, fault } if step == self.steps => self.inflict_anywhere(fault),
@@ -480,7 +480,7 @@ impl Simulation {
     }
 
     fn inflict_anywhere(&mut self, fault: Fault) {
-        let node = self.world.dice.below(self.nodes.len());
+        let node = self.world.rng.below(self.nodes.len());
         self.inflict(fault, node);
     }
 
@@ -491,11 +491,11 @@ impl Simulation {
                 if ids.is_empty() {
                     return;
                 }
-                let id = ids[self.world.dice.below(ids.len())];
+                let id = ids[self.world.rng.below(ids.len())];
                 if matches!(fault, Fault::Cut) {
                     self.world.wires.cut(id);
                 } else if let Some(wire) = self.world.wires.all.get_mut(&id) {
-                    wire.stalled_until_ms = self.world.now_ms + 100 * (1 + self.world.dice.below(100)) as u64;
+                    wire.stalled_until_ms = self.world.now_ms + 100 * (1 + self.world.rng.below(100)) as u64;
                 }
             }
             Fault::Die => self.die(node, false),
@@ -508,7 +508,7 @@ impl Simulation {
             }
             Fault::FailOver => self.fail_over(node),
             Fault::Repoint => {
-                let to = self.world.dice.below(self.nodes.len());
+                let to = self.world.rng.below(self.nodes.len());
                 self.repoint(node, to);
             }
         }
@@ -540,7 +540,7 @@ impl Simulation {
         self.nodes[id].promote(&mut self.world);
         for other in 0..self.nodes.len() {
             // Some nodes are not reconfigured, or not yet.
-            if other != id && (self.heals || self.world.dice.below(4) > 0) {
+            if other != id && (self.heals || self.world.rng.below(4) > 0) {
                 self.point(other, id);
             }
         }
@@ -574,7 +574,7 @@ impl Simulation {
         if node.is_handing_over() {
             return;
         }
-        (node.owed, node.returns_when_demoted) = (None, false);
+        (node.expected_data, node.returns_when_demoted) = (None, false);
         match node.role {
             Role::Primary => node.demote(to, &mut self.world.truth),
             Role::Replica => node.follow(to, &mut self.world),
@@ -629,7 +629,7 @@ impl Simulation {
     }
 
     /// Whether all nodes have the primary's data and history.
-    fn is_one(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let Some(primary) = self.nodes.iter().find(|node| node.role == Role::Primary) else { return false };
         let history = primary.machine.stream().history();
         self.nodes.iter().all(|node| {
@@ -690,7 +690,7 @@ fn random_histories() {
 
 /// Injects a fault at each step of a history in turn.
 #[test]
-fn something_may_go_wrong_at_every_step() {
+fn a_fault_may_strike_at_every_step() {
     let histories = number_from("BASALT_SIM_HISTORIES").unwrap_or(300);
     let mut run = 0;
     for seed in seeds(u64::MAX) {

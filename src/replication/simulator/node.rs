@@ -18,13 +18,13 @@ use super::wire::{Phase, Wires};
 use crate::commands::lookup::Commands;
 use crate::journal::log::{Log, LogBatch, Sequencer};
 use crate::journal::stream::CutAt;
-use crate::keyspace::{Dice, StrRef};
+use crate::keyspace::{Rng, StrRef};
 use crate::rdb::frame::{Contents, FrameEncoder};
 use crate::rdb::{Access, Compression, write_record};
 use crate::replication::primary::{Action, Event, LinkId, Primary, ReplicaHandshake, Settings};
 use crate::replication::replica::apply::Applier;
 use crate::replication::replica::guard::Guard;
-use crate::replication::replica::standing::Standing;
+use crate::replication::replica::standing::PositionState;
 use crate::replication::replica::stream::Stream;
 use crate::session::batch::{Batch, Response};
 use crate::shard::held_back::HeldBack;
@@ -37,7 +37,7 @@ const CREDIT_BYTES: i64 = 500;
 
 /// State shared by all nodes.
 pub struct World {
-    pub dice: Dice,
+    pub rng: Rng,
     pub now_ms: u64,
     pub truth: Truth,
     pub wires: Wires,
@@ -83,7 +83,7 @@ pub enum Mail {
         attempt: u64,
     },
     /// A shard has loaded a parcel of `bytes` bytes for this attempt.
-    TakenIn {
+    ParcelLoaded {
         attempt: u64,
         bytes: usize,
     },
@@ -148,7 +148,7 @@ pub struct Node {
     pub asks_for_takeover: bool,
     pub returns_when_demoted: bool,
     /// The data that the node must hold when it is promoted.
-    pub owed: Option<State>,
+    pub expected_data: Option<State>,
     // As a replica
     pub guard: Guard,
     /// REPLICAOF has named the primary, and the node has not been in sync since.
@@ -159,7 +159,7 @@ pub struct Node {
     /// The stream that follows the data. `history` is the data's replication ID, if it has one.
     pub stream: Stream,
     pub history: Option<String>,
-    pub standing: Standing,
+    pub standing: PositionState,
     /// The node to follow once the snapshot that is being loaded is installed.
     pub next_target: Option<usize>,
     /// The data loaded by an attempt, until it is installed.
@@ -194,7 +194,7 @@ impl Node {
             is_paused: false,
             asks_for_takeover: false,
             returns_when_demoted: false,
-            owed: None,
+            expected_data: None,
             guard: Guard::default(),
             is_ordered: false,
             dump: None,
@@ -202,7 +202,7 @@ impl Node {
             applier: Applier::new(Arc::clone(&world.commands), SlotMap::even(shards)),
             stream: Stream::new(0, 0),
             history: None,
-            standing: Standing::default(),
+            standing: PositionState::default(),
             next_target: None,
             replacement: None,
             inbox: (0..shards).map(|_| VecDeque::new()).collect(),
@@ -218,7 +218,7 @@ impl Node {
     }
 
     pub fn shard_of(&self, key: &[u8]) -> usize {
-        SlotMap::even(self.shards()).core_of_key(key)
+        SlotMap::even(self.shards()).shard_of_key(key)
     }
 
     /// Returns the data of all shards.
@@ -240,23 +240,23 @@ impl Node {
 
     /// Performs a random client write within one tick of one shard.
     pub fn write(&mut self, world: &mut World, value_bytes: usize, number: u64) {
-        let dice = &mut world.dice;
+        let rng = &mut world.rng;
         let mut value = || {
             let mut value = format!("{number}:").into_bytes();
-            value.resize(value.len() + dice.below(value_bytes + 1), b'v');
+            value.resize(value.len() + rng.below(value_bytes + 1), b'v');
             value
         };
         let values = [value(), value(), value()];
-        let mut key = || format!("k{}", dice.below(9)).into_bytes();
+        let mut key = || format!("k{}", rng.below(9)).into_bytes();
         let keys = [key(), key(), key()];
-        let dbs = [dice.below(3) as u16, dice.below(3) as u16];
+        let dbs = [rng.below(3) as u16, rng.below(3) as u16];
         let shard = self.shard_of(&keys[0]);
-        if world.has_unknown && dice.below(20) == 0 {
+        if world.has_unknown && rng.below(20) == 0 {
             let set: (u16, &[&[u8]]) = (dbs[0], &[b"SET", &keys[0], &values[0]]);
             let unknown: (u16, &[&[u8]]) = (dbs[0], &[UNKNOWN, &keys[0]]);
-            return if dice.below(2) == 0 { self.log(shard, &[unknown]) } else { self.log(shard, &[set, unknown]) };
+            return if rng.below(2) == 0 { self.log(shard, &[unknown]) } else { self.log(shard, &[set, unknown]) };
         }
-        match dice.below(20) {
+        match rng.below(20) {
             0..=9 => self.log(shard, &[(dbs[0], &[b"SET", &keys[0], &values[0]])]),
             10..=12 => self.log(shard, &[(dbs[0], &[b"DEL", &keys[0]])]),
             // A block on one shard, which may change the database.
@@ -267,12 +267,12 @@ impl Node {
             16..=18 => {
                 self.close_logs();
                 let all = [&b"MSET"[..], &keys[0], &values[0], &keys[1], &values[1], &keys[2], &values[2]];
-                self.log(dice.below(self.shards()), &[(dbs[0], &all)]);
+                self.log(rng.below(self.shards()), &[(dbs[0], &all)]);
                 self.close_logs();
             }
             _ => {
                 self.close_logs();
-                self.log(dice.below(self.shards()), &[(dbs[0], &[b"FLUSHDB"])]);
+                self.log(rng.below(self.shards()), &[(dbs[0], &[b"FLUSHDB"])]);
                 self.close_logs();
             }
         }
@@ -311,7 +311,7 @@ impl Node {
     /// Turns the logs on or off, as if all locks were held. Writes made while they are off are in no batch.
     fn turn_logs(&mut self, on: bool, truth: &mut Truth) -> u64 {
         let (number, was_on) = (self.close_logs(), self.logs[0].is_on());
-        self.logs.iter_mut().for_each(|log| log.turn(on));
+        self.logs.iter_mut().for_each(|log| log.set_enabled(on));
         if on && !was_on {
             self.writes.restart(number, self.all());
             if let Some(recorder) = &mut self.recorder {
@@ -374,7 +374,7 @@ impl Node {
             shards: self.shards() as u32,
             sizes: Vec::new(),
         };
-        self.tell(Event::Cut { snapshot, at, header }, world);
+        self.drive_primary(Event::Cut { snapshot, at, header }, world);
     }
 
     fn abort_snapshot(&mut self, snapshot: u64) {
@@ -391,13 +391,13 @@ impl Node {
         })
     }
 
-    pub fn send_chunk(&mut self, shard: usize, dice: &mut Dice) {
+    pub fn send_chunk(&mut self, shard: usize, rng: &mut Rng) {
         let Some(source) = &mut self.source else { return };
         let part = &mut source.shards[shard];
         let (mut run, mut records, db) = (Vec::new(), 0, part.left.front().map_or(0, |(key, _)| key.0));
-        for _ in 0..=dice.below(4) {
+        for _ in 0..=rng.below(4) {
             let Some((key, value)) = part.left.pop_front_if(|(key, _)| key.0 == db) else { break };
-            let compression = if dice.below(2) == 0 { Compression::Lzf } else { Compression::None };
+            let compression = if rng.below(2) == 0 { Compression::Lzf } else { Compression::None };
             write_record(&mut run, &key.1, StrRef::Inline(&value), None, Access::Unknown, compression);
             records += 1;
         }
@@ -418,23 +418,23 @@ impl Node {
     // The control executor
 
     /// Handles a message from a shard.
-    pub fn hear(&mut self, mail: Mail, world: &mut World) {
+    pub fn on_mail(&mut self, mail: Mail, world: &mut World) {
         match mail {
-            Mail::Log(batch) => self.tell(Event::Log(batch), world),
+            Mail::Log(batch) => self.drive_primary(Event::Log(batch), world),
             Mail::Cut { snapshot, at } => self.cut(snapshot, at, world),
-            Mail::Chunk(chunk) => self.tell(Event::Chunk(chunk), world),
-            Mail::SnapshotOver { snapshot } => self.tell(Event::SnapshotOver { snapshot, error: None }, world),
-            Mail::LogIsOff => self.tell(Event::LogIsOff, world),
-            Mail::Demoted { number } => self.tell(Event::Demoted { number }, world),
-            Mail::WritesPaused { number } => self.tell(Event::WritesPaused { number }, world),
+            Mail::Chunk(chunk) => self.drive_primary(Event::Chunk(chunk), world),
+            Mail::SnapshotOver { snapshot } => self.drive_primary(Event::SnapshotOver { snapshot, error: None }, world),
+            Mail::LogIsOff => self.drive_primary(Event::LogIsOff, world),
+            Mail::Demoted { number } => self.drive_primary(Event::Demoted { number }, world),
+            Mail::WritesPaused { number } => self.drive_primary(Event::WritesPaused { number }, world),
             Mail::SpoolWritten { spool, bytes } => {
-                self.tell(Event::SpoolWritten { spool, result: Ok(bytes) }, world);
+                self.drive_primary(Event::SpoolWritten { spool, result: Ok(bytes) }, world);
             }
             Mail::SpoolRead { spool, link, bytes } => {
-                self.tell(Event::SpoolRead { spool, link, result: Ok(bytes) }, world);
+                self.drive_primary(Event::SpoolRead { spool, link, result: Ok(bytes) }, world);
             }
             Mail::Replies(batch) => {
-                self.applier.answered(batch);
+                self.applier.on_answers(batch);
                 self.applied_more(world);
             }
             Mail::AppliedAlone => {
@@ -442,16 +442,16 @@ impl Node {
                 self.applied_more(world);
             }
             Mail::Replaced { attempt } => self.replaced(attempt, world),
-            Mail::TakenIn { attempt, bytes } => self.taken_in(attempt, bytes, world),
+            Mail::ParcelLoaded { attempt, bytes } => self.on_parcel_loaded(attempt, bytes, world),
         }
     }
 
     /// Passes an event to the primary's state machine and carries out the resulting actions.
-    pub fn tell(&mut self, event: Event<'_>, world: &mut World) {
+    pub fn drive_primary(&mut self, event: Event<'_>, world: &mut World) {
         self.machine.handle(event, world.now_ms);
         self.needs_flush = true;
         self.act(world);
-        if world.dice.below(2) == 0 {
+        if world.rng.below(2) == 0 {
             self.flush(world);
         }
     }
@@ -513,7 +513,7 @@ impl Node {
             Action::PauseWrites => self.pause_writes(),
             Action::ResumeWrites => (self.is_paused, self.asks_for_takeover) = (false, false),
             Action::FollowTarget { port, .. } => self.follow_successor(port, world),
-            Action::FollowNobody => self.take_back(world),
+            Action::RevertToPrimary => self.revert_to_primary(world),
             Action::Demoted => self.demoted(world),
             Action::SpoolOpen { spool } => drop(self.spools.insert(spool, Vec::new())),
             Action::SpoolWrite { spool, bytes } => {
@@ -524,7 +524,7 @@ impl Node {
             }
             Action::SpoolRead { spool, link, offset, len } => {
                 if let Some(file) = self.spools.get(&spool) {
-                    let part = 1 + world.dice.below(len);
+                    let part = 1 + world.rng.below(len);
                     let bytes = Bytes::copy_from_slice(&file[offset as usize..][..part]);
                     self.mail[0].push_back(Mail::SpoolRead { spool, link, bytes });
                 }
@@ -578,11 +578,11 @@ impl Node {
         // A snapshot requested as a replica must be cut before the promotion, or never.
         self.try_cut(world);
         self.role = Role::Primary;
-        self.standing = Standing::Known;
+        self.standing = PositionState::Known;
         self.obey(world);
         self.check_hand_over(world);
         self.turn_logs(true, &mut world.truth);
-        self.tell(Event::Promoted, world);
+        self.drive_primary(Event::Promoted, world);
     }
 
     // Shards of a replica
@@ -591,9 +591,9 @@ impl Node {
         !self.inbox[shard].is_empty() || !self.held_back[shard].is_empty()
     }
 
-    pub fn work(&mut self, shard: usize, dice: &mut Dice) {
+    pub fn work(&mut self, shard: usize, rng: &mut Rng) {
         // A shard that is sending a snapshot holds back writes when the reader is slow.
-        let is_free = self.source.is_none() || dice.below(2) == 0;
+        let is_free = self.source.is_none() || rng.below(2) == 0;
         if is_free && let Some((_, batch)) = self.held_back[shard].take_next(|_| true) {
             return self.execute(shard, batch);
         }
@@ -606,9 +606,9 @@ impl Node {
             Some(Work::Parcel { attempt, parcel }) => {
                 let bytes = parcel.len();
                 if let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading_of(attempt)) {
-                    loading.take_in(shard, &parcel);
+                    loading.load_parcel(shard, &parcel);
                 }
-                self.mail[shard].push_back(Mail::TakenIn { attempt, bytes });
+                self.mail[shard].push_back(Mail::ParcelLoaded { attempt, bytes });
             }
             None => {}
         }
@@ -688,16 +688,16 @@ impl Node {
             Some(held) => assert_eq!((id, offset), (held.as_str(), self.applier.applied()), "node {}", self.id),
             // A former primary without a backlog has made writes that its offset does not count.
             None if stream.backlog().is_none() => {}
-            None => assert!(offset == 0 && truth.maker(id).is_none(), "node {} reports {offset} of {id}", self.id),
+            None => assert!(offset == 0 && truth.author(id).is_none(), "node {} reports {offset} of {id}", self.id),
         }
     }
 
     // Replicas of this node
 
     /// Handles a replica's handshake bytes, as a shard does before it hands the connection over.
-    pub fn front(&mut self, id: LinkId, bytes: &[u8], world: &mut World) {
+    pub fn on_handshake_bytes(&mut self, id: LinkId, bytes: &[u8], world: &mut World) {
         let Some(wire) = world.wires.all.get_mut(&id) else { return };
-        let Phase::Front(held, capabilities) = &mut wire.phase else { return };
+        let Phase::Handshake(held, capabilities) = &mut wire.phase else { return };
         held.extend_from_slice(bytes);
         let input = std::mem::take(held);
         let mut from = 0;
@@ -719,7 +719,7 @@ impl Node {
                     self.join(id, handshake, world);
                 }
                 if from < input.len() {
-                    self.tell(Event::Received { link: id, bytes: &input[from..] }, world);
+                    self.drive_primary(Event::Received { link: id, bytes: &input[from..] }, world);
                 }
                 return;
             }
@@ -739,10 +739,10 @@ impl Node {
 
     /// PSYNC FAILOVER from the node `asker`.
     fn join_to_take_over(&mut self, link: LinkId, handshake: ReplicaHandshake, asker: usize, world: &mut World) {
-        let before = std::mem::replace(&mut self.owed, world.handed_over.get(&asker).cloned());
-        self.tell(Event::Joined { link, handshake: Box::new(handshake) }, world);
+        let before = std::mem::replace(&mut self.expected_data, world.handed_over.get(&asker).cloned());
+        self.drive_primary(Event::Joined { link, handshake: Box::new(handshake) }, world);
         if self.role != Role::Promoting {
-            self.owed = before;
+            self.expected_data = before;
         }
     }
 
@@ -763,10 +763,10 @@ impl Node {
         let should_resume = serves && !self.is_handing_over() && is_kept && (is_own || is_second);
         if should_resume {
             let offset = asked as u64 - 1;
-            assert!(world.truth.are_one(history.id(), &id, offset), "{id} is another history at {offset}");
+            assert!(world.truth.agree_up_to(history.id(), &id, offset), "{id} is another history at {offset}");
         }
         let before = self.machine.counters();
-        self.tell(Event::Joined { link, handshake: Box::new(handshake) }, world);
+        self.drive_primary(Event::Joined { link, handshake: Box::new(handshake) }, world);
         let counters = self.machine.counters();
         let resumed = counters.sync_partial_ok > before.sync_partial_ok;
         // The state machine may not have received `Demoted` yet.

@@ -30,11 +30,11 @@ impl Node {
     pub fn restore(&mut self, dump: Dump, to: usize, world: &mut World) {
         let Dump { data, position: Position { id, offset }, database } = dump.clone();
         self.role = Role::Demoting { to };
-        self.tell(PrimaryEvent::Demoted { number: 0 }, world);
+        self.drive_primary(PrimaryEvent::Demoted { number: 0 }, world);
         (self.data, self.history, self.dump) = (data, Some(id.clone()), Some(dump));
         self.stream = Stream::new(offset, database);
         self.applier.begin_at(offset);
-        self.tell(PrimaryEvent::NewHistory { id, offset }, world);
+        self.drive_primary(PrimaryEvent::NewHistory { id, offset }, world);
         self.guard.restored(0, world.now_ms);
         self.follow(to, world);
     }

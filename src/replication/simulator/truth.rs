@@ -129,9 +129,9 @@ impl Writes {
 }
 
 /// The part of a history that was written under its own ID.
-struct Told {
+struct Segment {
     /// The node that wrote it.
-    maker: usize,
+    author: usize,
     parent: Option<String>,
     start: u64,
     bytes: Vec<u8>,
@@ -140,7 +140,7 @@ struct Told {
 
 #[derive(Default)]
 pub struct Truth {
-    histories: BTreeMap<String, Told>,
+    histories: BTreeMap<String, Segment>,
 }
 
 impl Truth {
@@ -177,24 +177,24 @@ impl Truth {
     }
 
     /// Whether two histories are identical up to `offset`.
-    pub fn are_one(&self, a: &str, b: &str, offset: u64) -> bool {
+    pub fn agree_up_to(&self, a: &str, b: &str, offset: u64) -> bool {
         self.owner(a, offset) == self.owner(b, offset)
     }
 
     /// Returns the ID under which the byte before `offset` was written.
     fn owner<'a>(&'a self, id: &'a str, offset: u64) -> &'a str {
         match self.histories.get(id) {
-            Some(Told { parent: Some(parent), start, .. }) if offset <= *start => self.owner(parent, offset),
+            Some(Segment { parent: Some(parent), start, .. }) if offset <= *start => self.owner(parent, offset),
             _ => id,
         }
     }
 
     /// Returns the node that wrote a history.
-    pub fn maker(&self, id: &str) -> Option<usize> {
-        self.histories.get(id).map(|segment| segment.maker)
+    pub fn author(&self, id: &str) -> Option<usize> {
+        self.histories.get(id).map(|segment| segment.author)
     }
 
-    fn told(&mut self, id: &str) -> &mut Told {
+    fn segment_mut(&mut self, id: &str) -> &mut Segment {
         self.histories.get_mut(id).expect("a history is recorded from its beginning")
     }
 }
@@ -223,7 +223,7 @@ impl Recorder {
         let parent = history.second().filter(|(_, valid_to)| *valid_to == at + 1).map(|(id, _)| id.to_owned());
         let state = writes.states.get(&number).expect("the data is recorded for each batch number");
         let states = BTreeMap::from([(at, Rc::clone(state))]);
-        let segment = Told { maker, parent, start: at, bytes: Vec::new(), states };
+        let segment = Segment { author: maker, parent, start: at, bytes: Vec::new(), states };
         assert!(truth.histories.insert(id.clone(), segment).is_none(), "history {id} begins again");
         Recorder {
             id,
@@ -248,7 +248,7 @@ impl Recorder {
         if self.number == number {
             let state = &writes.states[&number];
             self.state = (**state).clone();
-            for (_, segment) in truth.told(&self.id).states.range_mut(self.number_since..) {
+            for (_, segment) in truth.segment_mut(&self.id).states.range_mut(self.number_since..) {
                 *segment = Rc::clone(state);
             }
         }
@@ -265,7 +265,7 @@ impl Recorder {
         backlog.read(self.read, usize::MAX, &mut out);
         let bytes = out.to_vec();
         self.read = backlog.end();
-        truth.told(&self.id).bytes.extend_from_slice(&bytes);
+        truth.segment_mut(&self.id).bytes.extend_from_slice(&bytes);
         self.unread.extend_from_slice(&bytes);
         let mut from = 0;
         for (end, words) in commands(&self.unread) {
@@ -273,7 +273,7 @@ impl Recorder {
             from = end;
             self.command(words, writes);
             if !self.in_block {
-                truth.told(&self.id).states.insert(self.at, Rc::new(self.state.clone()));
+                truth.segment_mut(&self.id).states.insert(self.at, Rc::new(self.state.clone()));
             }
         }
         self.unread.drain(..from);

@@ -11,7 +11,7 @@ use crate::replication::replica::apply::{FollowError, Ready};
 use crate::replication::replica::guard::{Offer, Verdict};
 use crate::replication::replica::link::{Action, Event, Link, Position, Settings};
 use crate::replication::replica::load::Loader;
-use crate::replication::replica::standing::Standing;
+use crate::replication::replica::standing::PositionState;
 use crate::replication::replica::stream::Stream;
 use crate::shard::loading::Parcel;
 use crate::slots::SlotMap;
@@ -64,7 +64,7 @@ pub struct Loading {
 }
 
 impl Loading {
-    pub fn take_in(&mut self, shard: usize, parcel: &Parcel) {
+    pub fn load_parcel(&mut self, shard: usize, parcel: &Parcel) {
         let incoming = &mut self.incoming[shard];
         let mut insert = |db: u16, record: Record<'_>| {
             let value = match record.decode(MAX_STRING_BYTES, &Encodings::default()).expect("a sound value") {
@@ -139,7 +139,7 @@ impl Node {
     pub fn fail_load(&mut self, world: &mut World) {
         let upstream = self.upstream.as_mut();
         if upstream.and_then(|upstream| upstream.loading.take_if(|loading| !loading.installs)).is_some() {
-            self.tell_link(Event::Failed, world);
+            self.drive_link(Event::Failed, world);
             self.change_role_after_load(world);
         }
     }
@@ -184,11 +184,11 @@ impl Node {
         if let Some(upstream) = &mut self.upstream {
             upstream.link.resume = resume;
         }
-        self.tell(PrimaryEvent::Upstream { up: false }, world);
+        self.drive_primary(PrimaryEvent::Upstream { up: false }, world);
     }
 
     /// Passes an event to the link and carries out the resulting actions.
-    pub fn tell_link(&mut self, event: Event<'_>, world: &mut World) {
+    pub fn drive_link(&mut self, event: Event<'_>, world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         let mut actions = Vec::new();
         upstream.link.handle(event, world.now_ms, &mut actions);
@@ -198,10 +198,10 @@ impl Node {
     }
 
     /// Handles bytes from the primary.
-    pub fn heard_upstream(&mut self, bytes: &[u8], world: &mut World) {
+    pub fn on_upstream_bytes(&mut self, bytes: &[u8], world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         if upstream.is_up() {
-            upstream.link.heard(world.now_ms);
+            upstream.link.record_activity(world.now_ms);
             return self.feed(bytes, world);
         }
         upstream.input.extend_from_slice(bytes);
@@ -242,7 +242,7 @@ impl Node {
                 assert!(upstream.wire.is_none(), "one connection at a time");
                 upstream.wire = Some(world.wires.connect(self.id, upstream.target, world.up[upstream.target]));
             }
-            Action::Send(bytes) => self.say(&bytes, world),
+            Action::Send(bytes) => self.send_upstream(&bytes, world),
             Action::Close => self.leave_upstream(world),
             Action::HangUp => {
                 upstream.wire.take().into_iter().for_each(|wire| world.wires.close_by_replica(wire));
@@ -253,8 +253,8 @@ impl Node {
                     self.history = Some(id);
                 }
                 let id = self.history.clone().expect("a resuming replica has a history");
-                self.tell(PrimaryEvent::Continued { id, offset: self.machine.stream().offset() }, world);
-                self.tell(PrimaryEvent::Upstream { up: true }, world);
+                self.drive_primary(PrimaryEvent::Continued { id, offset: self.machine.stream().offset() }, world);
+                self.drive_primary(PrimaryEvent::Upstream { up: true }, world);
                 self.note_in_sync(world);
             }
             Action::FullResync(position) => {
@@ -291,11 +291,11 @@ impl Node {
                 self.hand_out_parcels();
                 self.try_install(world);
             }
-            Action::Failover { accepted } => self.tell(PrimaryEvent::FailoverAnswered { accepted }, world),
+            Action::Failover { accepted } => self.drive_primary(PrimaryEvent::FailoverAnswered { accepted }, world),
         }
     }
 
-    fn say(&mut self, bytes: &[u8], world: &mut World) {
+    fn send_upstream(&mut self, bytes: &[u8], world: &mut World) {
         for (_, words) in commands(bytes) {
             let args = words.args();
             if args.is(0, "replconf") && args.is(1, "ack") {
@@ -324,9 +324,9 @@ impl Node {
         }
     }
 
-    pub fn taken_in(&mut self, attempt: u64, bytes: usize, world: &mut World) {
+    pub fn on_parcel_loaded(&mut self, attempt: u64, bytes: usize, world: &mut World) {
         if let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading_of(attempt)) {
-            loading.loader.taken_in(bytes);
+            loading.loader.on_parcel_loaded(bytes);
             self.try_install(world);
         }
     }
@@ -357,12 +357,12 @@ impl Node {
         if let Verdict::Decline { pause_ms } = verdict {
             assert!(!self.is_ordered, "node {} disobeys REPLICAOF", self.id);
             world.summary.refusals += u64::from(world.is_watched);
-            self.tell_link(Event::Declined { pause_ms }, world);
+            self.drive_link(Event::Declined { pause_ms }, world);
         }
     }
 
     /// Checks that a watched replica gives up its keys for an empty, unrelated snapshot only on command.
-    fn check_sacrifice(&self, world: &World) {
+    fn check_wipe_is_allowed(&self, world: &World) {
         let Some(loading) = self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref()) else { return };
         let Position { id, offset } = &loading.position;
         if world.is_watched && !self.is_ordered && !self.all().is_empty() && id != self.machine.stream().history().id()
@@ -379,11 +379,11 @@ impl Node {
         if let Some(loading) = upstream.loading.as_mut().filter(is_due) {
             loading.flushes = false;
             upstream.link.resume = None;
-            self.check_sacrifice(world);
-            self.standing = Standing::Dropped;
+            self.check_wipe_is_allowed(world);
+            self.standing = PositionState::Dropped;
             self.history = None;
             self.data.iter_mut().for_each(State::clear);
-            self.tell(PrimaryEvent::NewHistory { id: crate::base::random::random_hex(), offset: 0 }, world);
+            self.drive_primary(PrimaryEvent::NewHistory { id: crate::base::random::random_hex(), offset: 0 }, world);
         }
     }
 
@@ -395,15 +395,15 @@ impl Node {
         self.consult_guard(world);
         self.try_flush(world);
         let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };
-        if !loading.has_ended || !loading.loader.is_taken_in() || loading.installs {
+        if !loading.has_ended || !loading.loader.is_drained() || loading.installs {
             return;
         }
         loading.installs = true;
         let summary = loading.loader.finish().expect("it was whole before");
         self.standing =
-            Standing::Replacing { position: Some(loading.position.clone()), database: summary.stream_database };
+            PositionState::Replacing { position: Some(loading.position.clone()), database: summary.stream_database };
         self.replacement = Some((loading.attempt, std::mem::take(&mut loading.incoming)));
-        self.check_sacrifice(world);
+        self.check_wipe_is_allowed(world);
     }
 
     /// Resumes replication after the new data has been installed.
@@ -413,19 +413,19 @@ impl Node {
             // Only a snapshot from another, lagging replica can have a lower offset.
             let target = self.upstream.as_ref().map(|upstream| upstream.target);
             let is_awaited = self.upstream.as_mut().is_some_and(|upstream| upstream.loading_of(attempt).is_some());
-            assert!(!is_awaited || world.truth.maker(&id) != target, "{id} goes back to {offset}");
+            assert!(!is_awaited || world.truth.author(&id) != target, "{id} goes back to {offset}");
             self.last_ack = None;
         }
         self.history = Some(id.clone());
         self.stream = Stream::new(offset, database);
         self.applier.begin_at(offset);
-        self.tell(PrimaryEvent::NewHistory { id, offset }, world);
+        self.drive_primary(PrimaryEvent::NewHistory { id, offset }, world);
         self.check(&world.truth);
         let loading = self.upstream.as_mut().and_then(|upstream| upstream.loading.take());
         assert_eq!(loading.map(|loading| loading.attempt), Some(attempt), "a whole snapshot is never abandoned");
-        self.tell(PrimaryEvent::Upstream { up: true }, world);
+        self.drive_primary(PrimaryEvent::Upstream { up: true }, world);
         self.note_in_sync(world);
-        self.tell_link(Event::Installed, world);
+        self.drive_link(Event::Installed, world);
         self.take_input(world);
         self.change_role_after_load(world);
         self.applied_more(world);
@@ -435,7 +435,7 @@ impl Node {
 
     fn feed(&mut self, mut bytes: &[u8], world: &mut World) {
         while !bytes.is_empty() && self.upstream.as_ref().is_some_and(Upstream::is_up) {
-            if world.dice.below(2) == 0 {
+            if world.rng.below(2) == 0 {
                 self.stream.feed(bytes);
                 bytes = &[];
             } else {
@@ -455,7 +455,7 @@ impl Node {
         self.take_units(world);
         if self.applier.take_acknowledgement() {
             let applied = self.applier.applied();
-            self.tell_link(Event::Acknowledge { applied }, world);
+            self.drive_link(Event::Acknowledge { applied }, world);
         }
         self.try_install(world);
         self.try_promote(world);
@@ -480,24 +480,24 @@ impl Node {
         if !consumed.is_empty() {
             let id = self.history.as_ref().expect("a stream belongs to a history");
             assert!(world.truth.has(id, offset, &consumed), "the stream of {id} differs after {offset}");
-            self.tell(PrimaryEvent::Stream(&consumed), world);
+            self.drive_primary(PrimaryEvent::Stream(&consumed), world);
             let ours = self.machine.stream();
             assert_eq!((ours.history().id(), ours.offset()), (id_of(&self.history), self.stream.offset()));
         }
         if self.applier.take_acknowledgement() {
             let applied = self.applier.applied();
-            self.tell_link(Event::Acknowledge { applied }, world);
+            self.drive_link(Event::Acknowledge { applied }, world);
         }
         if let Err(error) = taken {
             assert!(matches!(error, FollowError::Unknown(_)), "{error}");
-            self.tell_link(Event::Refused(&error.to_string()), world);
+            self.drive_link(Event::Refused(&error.to_string()), world);
         }
     }
 
     /// Handles a connection that the peer or the network has closed.
     pub fn upstream_ended(&mut self, id: u64, world: &mut World) {
         if self.upstream.as_ref().is_some_and(|upstream| upstream.wire == Some(id)) {
-            self.tell_link(Event::Ended(Some("it was cut")), world);
+            self.drive_link(Event::Ended(Some("it was cut")), world);
         }
     }
 
@@ -505,10 +505,10 @@ impl Node {
     pub fn connected(&mut self, id: u64, world: &mut World) {
         let Some(wire) = world.wires.all.get_mut(&id) else { return };
         if matches!(wire.phase, Phase::Refused) {
-            return self.tell_link(Event::ConnectFailed("refused"), world);
+            return self.drive_link(Event::ConnectFailed("refused"), world);
         }
-        wire.phase = Phase::Front(Vec::new(), Default::default());
-        self.tell_link(Event::Connected, world);
+        wire.phase = Phase::Handshake(Vec::new(), Default::default());
+        self.drive_link(Event::Connected, world);
     }
 }
 

@@ -34,7 +34,7 @@ pub enum Phase {
     /// The target node is down.
     Refused,
     /// A shard of the primary runs the handshake. Holds the unparsed input and the capabilities announced so far.
-    Front(Vec<u8>, ReplicaCapabilities),
+    Handshake(Vec<u8>, ReplicaCapabilities),
     /// The connection has been handed to the control executor.
     Joined,
 }

@@ -128,7 +128,7 @@ fn line_ends_are_as_lax_as_in_redis() {
 }
 
 #[test]
-fn errors_are_redis_s() {
+fn errors_match_redis() {
     let open = Limits::default();
     let cases: &[(&[u8], Limits, &str)] = &[
         (b"*abc\r\n", open, "invalid multibulk length"),
@@ -220,7 +220,7 @@ fn parse_asks_again_until_the_large_payload_is_full() {
 }
 
 #[test]
-fn what_a_long_command_left_behind_is_given_back() {
+fn capacity_is_released_after_a_long_command() {
     let args = vec![b"x".to_vec(); 50 * KEEP_SPANS];
     let mut feeder = Feeder::new(Limits::default());
     feeder.feed(&encode(&args)).unwrap();
@@ -324,7 +324,7 @@ impl Random {
 }
 
 #[test]
-fn fuzz_no_stream_panics_or_holds_more_than_it_brought() {
+fn fuzz_no_stream_panics_or_holds_more_than_it_received() {
     let iterations = std::env::var("BASALT_FUZZ_ITERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(30_000);
     let limits = [
         Limits { max_inline_bytes: 100, max_bulk_bytes: 30_000, ..Limits::default() },

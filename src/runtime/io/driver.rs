@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::RawFd;
 
-use super::socket_table::Open;
+use super::socket_table::SocketTable;
 use super::{Event, SocketId};
 use crate::runtime::receive_buffers::ReceiveBuffers;
 use crate::runtime::ring::Wait;
@@ -12,10 +12,10 @@ use crate::runtime::socket::Socket;
 /// The operations of an I/O driver. [`Io`](super::Io) calls them only when the socket's state allows it.
 pub trait Driver {
     /// Starts accepting connections on the listener at index `place`.
-    fn listen(&mut self, open: &mut Open, place: usize);
+    fn listen(&mut self, open: &mut SocketTable, place: usize);
 
     /// Closes the listener at index `place`. The index is freed once the kernel has released the listener.
-    fn stop_listening(&mut self, open: &mut Open, place: usize);
+    fn stop_listening(&mut self, open: &mut SocketTable, place: usize);
 
     /// Reports [`Event::Readable`] each time `fd` becomes readable.
     fn watch(&mut self, token: u32, fd: RawFd);
@@ -41,24 +41,24 @@ pub trait Driver {
     fn send(&mut self, id: SocketId, socket: &mut Socket);
 
     /// Closes the socket. Its entry is freed once the kernel has released it. Queued output is sent as far as it fits.
-    fn close(&mut self, open: &mut Open, id: SocketId);
+    fn close(&mut self, open: &mut SocketTable, id: SocketId);
 
     /// Wakes a sleeping executor through its ring if it has one, and otherwise through its eventfd.
     fn wake(&mut self, event_fd: RawFd, ring: Option<RawFd>);
 
     /// Submits the operations that cannot wait for [`Driver::enter`], which may sleep.
-    fn hand_over(&mut self, open: &mut Open);
+    fn hand_over(&mut self, open: &mut SocketTable);
 
     /// Returns whether events are ready without sleeping. Completions of quiet sends do not count.
     fn has_events(&mut self) -> bool;
 
     /// Enters the kernel and sleeps according to `wait`. [`Driver::next`] then returns the completions of this tick.
-    fn enter(&mut self, open: &mut Open, wait: Wait) -> io::Result<()>;
+    fn enter(&mut self, open: &mut SocketTable, wait: Wait) -> io::Result<()>;
 
-    fn next(&mut self, open: &mut Open, buffers: &mut Buffers) -> Option<Completed>;
+    fn next(&mut self, open: &mut SocketTable, buffers: &mut Buffers) -> Option<Completed>;
 
     /// Called after all completions of this tick were handled and their buffers returned.
-    fn end_events(&mut self, open: &mut Open, buffers: &mut Buffers);
+    fn end_events(&mut self, open: &mut SocketTable, buffers: &mut Buffers);
 
     /// Returns how many times the kernel was entered.
     fn enters(&self) -> u64;
@@ -69,7 +69,7 @@ pub enum Buffers {
     /// Provided buffers, from which io_uring picks one per receive.
     Provided(ReceiveBuffers),
     /// A single buffer that every receive reuses.
-    One(Box<[u8]>),
+    Single(Box<[u8]>),
 }
 
 impl Buffers {
@@ -77,14 +77,14 @@ impl Buffers {
     pub fn get(&self, buffer: u16, len: usize) -> &[u8] {
         match self {
             Buffers::Provided(buffers) => buffers.get(buffer, len),
-            Buffers::One(buffer) => &buffer[..len],
+            Buffers::Single(buffer) => &buffer[..len],
         }
     }
 
     pub fn give_back(&mut self, buffer: u16) {
         match self {
             Buffers::Provided(buffers) => buffers.give_back(buffer),
-            Buffers::One(_) => {}
+            Buffers::Single(_) => {}
         }
     }
 
@@ -92,7 +92,7 @@ impl Buffers {
     pub fn publish(&mut self) {
         match self {
             Buffers::Provided(buffers) => buffers.publish(),
-            Buffers::One(_) => {}
+            Buffers::Single(_) => {}
         }
     }
 }
@@ -117,7 +117,7 @@ pub enum Completed {
     },
     /// Plaintext decoded by a transport, delivered like `Received`. The vector is returned with
     /// [`Io::recycle_plaintext`](super::Io).
-    Opened {
+    Decoded {
         socket: SocketId,
         plain: Vec<u8>,
         stopped: bool,

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use socket2::SockRef;
 
 use super::driver::{Buffers, Completed, Driver};
-use super::socket_table::{Open, tag, untag};
+use super::socket_table::{SocketTable, tag, untag};
 use super::{Event, SocketId};
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, ACCEPTS_A_TICK, READY_EVENTS};
 use crate::runtime::ring::Wait;
@@ -51,16 +51,16 @@ fn token_data(source: Source, token: u32) -> u64 {
 
 const READABLE: u32 = libc::EPOLLIN as u32;
 const WRITABLE: u32 = libc::EPOLLOUT as u32;
-const BY_EDGE: u32 = libc::EPOLLET as u32;
+const EDGE_TRIGGERED: u32 = libc::EPOLLET as u32;
 /// The events that every socket is watched for. epoll always reports errors.
-const RECEIVING: u32 = READABLE | libc::EPOLLRDHUP as u32 | libc::EPOLLPRI as u32 | BY_EDGE;
+const RECEIVING: u32 = READABLE | libc::EPOLLRDHUP as u32 | libc::EPOLLPRI as u32 | EDGE_TRIGGERED;
 const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
 /// Work queued for the start of the next tick.
 enum Due {
     /// The socket may have something to receive.
     Read(SocketId),
-    Tell(Event<'static>),
+    Event(Event<'static>),
 }
 
 pub struct Epoll {
@@ -78,11 +78,11 @@ pub struct Epoll {
     /// Sockets with something to send.
     to_send: Vec<SocketId>,
     /// Listeners paused after a failed accept, with the time at which each resumes.
-    resting: Vec<(Instant, usize)>,
+    paused_listeners: Vec<(Instant, usize)>,
     /// Whether the kernel accepts timeouts in nanoseconds (`epoll_pwait2`, Linux 5.11).
-    exact: bool,
+    has_pwait2: bool,
     /// An error that is fatal to the executor.
-    broken: Option<io::Error>,
+    fatal_error: Option<io::Error>,
     /// Whether the last tick skipped `epoll_wait`. If so, the next tick must call it.
     skipped: bool,
     waits: u64,
@@ -106,14 +106,14 @@ impl Epoll {
             due_now: 0,
             quiet: 0,
             to_send: Vec::new(),
-            resting: Vec::new(),
-            exact: true,
-            broken: None,
+            paused_listeners: Vec::new(),
+            has_pwait2: true,
+            fatal_error: None,
             skipped: false,
             waits: 0,
         };
         // When edge-triggered, each write to the eventfd is an event, so it never has to be read.
-        epoll.control(libc::EPOLL_CTL_ADD, event_fd, READABLE | BY_EDGE, token_data(Source::Wakeup, 0))?;
+        epoll.control(libc::EPOLL_CTL_ADD, event_fd, READABLE | EDGE_TRIGGERED, token_data(Source::Wakeup, 0))?;
         Ok(epoll)
     }
 
@@ -126,8 +126,8 @@ impl Epoll {
         }
     }
 
-    fn tell(&mut self, event: Event<'static>) {
-        self.due.push_back(Due::Tell(event));
+    fn queue_event(&mut self, event: Event<'static>) {
+        self.due.push_back(Due::Event(event));
     }
 
     // Receiving
@@ -145,7 +145,7 @@ impl Epoll {
         let (place, len, into) = match socket.receiving {
             Receiving::Armed => (buffer.as_mut_ptr(), buffer.len(), false),
             Receiving::Into { .. } => {
-                let room = socket.room();
+                let room = socket.receive_space();
                 (room.as_mut_ptr().cast(), room.len(), true)
             }
             // The socket stays marked as readable.
@@ -208,11 +208,11 @@ impl Epoll {
                 let (bytes, done) = socket.sent(bytes);
                 if let Some(buffer) = done {
                     self.quiet += usize::from(socket.quiet);
-                    self.tell(Event::Sent { socket: id, buffer, bytes });
+                    self.queue_event(Event::Sent { socket: id, buffer, bytes });
                     return;
                 }
                 self.to_send.push(id);
-                self.tell(Event::SentPart { socket: id, bytes, held: socket.held_bytes() });
+                self.queue_event(Event::SentPart { socket: id, bytes, held: socket.held_bytes() });
                 return;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {
@@ -232,11 +232,11 @@ impl Epoll {
             Err(error) => error,
         };
         socket.take_send();
-        self.tell(Event::SendFailed { socket: id, error: failed });
+        self.queue_event(Event::SendFailed { socket: id, error: failed });
     }
 
     /// Resumes a blocked send. Either the socket has space, or the send will find that the connection is broken.
-    fn write_on(&mut self, id: SocketId, socket: &mut Socket) {
+    fn resume_write(&mut self, id: SocketId, socket: &mut Socket) {
         socket.ready.blocked = false;
         self.to_send.push(id);
         self.watch_only_input(id, socket);
@@ -246,19 +246,19 @@ impl Epoll {
     /// wake-ups.
     fn watch_only_input(&mut self, id: SocketId, socket: &Socket) {
         if let Err(error) = self.control(libc::EPOLL_CTL_MOD, socket.fd, RECEIVING, data(Source::Socket, id)) {
-            self.tell(Event::Ended { socket: id, error: Some(error) });
+            self.queue_event(Event::Ended { socket: id, error: Some(error) });
         }
     }
 
     // Kernel events
 
-    fn on_socket(&mut self, open: &mut Open, id: SocketId, events: u32, buffer: &mut [u8]) -> Completed {
+    fn on_socket(&mut self, open: &mut SocketTable, id: SocketId, events: u32, buffer: &mut [u8]) -> Completed {
         let Some(socket) = open.socket(id) else { return Completed::Nothing };
         if socket.connecting.is_some() {
             return self.finish_connect(id, socket);
         }
         if socket.ready.blocked && events & (WRITABLE | BROKEN) != 0 {
-            self.write_on(id, socket);
+            self.resume_write(id, socket);
         }
         if events & !WRITABLE == 0 {
             return Completed::Nothing;
@@ -278,7 +278,7 @@ impl Epoll {
         Event::Connected { socket: id, error }.into()
     }
 
-    fn accept(&mut self, open: &mut Open, place: usize) -> Completed {
+    fn accept(&mut self, open: &mut SocketTable, place: usize) -> Completed {
         let Some((listener, Some(fd))) = open.listeners.get(place).map(|of| (of.token, of.fd.as_ref())) else {
             // The listener was closed in this tick.
             self.accepting = None;
@@ -293,7 +293,7 @@ impl Epoll {
         };
         match accepted {
             Ok(fd) => Event::Accepted { listener, fd }.into(),
-            Err(error) if descriptor::is_of_client(&error) => {
+            Err(error) if descriptor::is_transient_accept_error(&error) => {
                 if error.kind() == io::ErrorKind::WouldBlock {
                     self.accepting = None;
                 }
@@ -303,22 +303,22 @@ impl Epoll {
             Err(error) => {
                 self.accepting = None;
                 if let Err(error) = self.control(libc::EPOLL_CTL_DEL, fd.as_raw_fd(), 0, 0) {
-                    self.broken.get_or_insert(error);
+                    self.fatal_error.get_or_insert(error);
                 }
-                self.rest(place);
+                self.pause_listener(place);
                 Event::AcceptFailed { listener, error }.into()
             }
         }
     }
 
-    fn rest(&mut self, place: usize) {
-        self.resting.push((Instant::now() + Duration::from_millis(ACCEPT_PAUSE_MS), place));
+    fn pause_listener(&mut self, place: usize) {
+        self.paused_listeners.push((Instant::now() + Duration::from_millis(ACCEPT_PAUSE_MS), place));
     }
 
     /// Resumes the listeners whose pause has ended.
-    fn end_rests(&mut self, open: &mut Open) {
+    fn resume_listeners(&mut self, open: &mut SocketTable) {
         let now = Instant::now();
-        for (_, place) in self.resting.extract_if(.., |(until, _)| *until <= now).collect::<Vec<_>>() {
+        for (_, place) in self.paused_listeners.extract_if(.., |(until, _)| *until <= now).collect::<Vec<_>>() {
             self.listen(open, place);
         }
     }
@@ -331,7 +331,7 @@ impl Epoll {
         self.taken = 0;
         self.events.clear();
         let (epoll, events, room) = (self.epoll.as_raw_fd(), self.events.as_mut_ptr(), READY_EVENTS as i32);
-        let exactly = limit.filter(|limit| self.exact && !limit.is_zero());
+        let exactly = limit.filter(|limit| self.has_pwait2 && !limit.is_zero());
         let got = match exactly {
             Some(limit) => {
                 // Longer than any real wait, and accepted by every kernel.
@@ -361,7 +361,7 @@ impl Epoll {
             Some(libc::EINTR) => Ok(()),
             // Older kernels lack `epoll_pwait2`, and some sandboxes forbid unknown system calls.
             Some(libc::ENOSYS | libc::EPERM) if exactly.is_some() => {
-                self.exact = false;
+                self.has_pwait2 = false;
                 self.wait(limit)
             }
             _ => Err(error),
@@ -370,34 +370,34 @@ impl Epoll {
 }
 
 impl Driver for Epoll {
-    fn listen(&mut self, open: &mut Open, place: usize) {
+    fn listen(&mut self, open: &mut SocketTable, place: usize) {
         let Some((listener, Some(fd))) = open.listeners.get(place).map(|of| (of.token, of.fd.as_ref())) else { return };
         let watched = SockRef::from(fd).set_nonblocking(true).and_then(|()| {
             let data = token_data(Source::Listener, place as u32);
             self.control(libc::EPOLL_CTL_ADD, fd.as_raw_fd(), READABLE, data)
         });
         if let Err(error) = watched {
-            self.rest(place);
-            self.tell(Event::AcceptFailed { listener, error });
+            self.pause_listener(place);
+            self.queue_event(Event::AcceptFailed { listener, error });
         }
     }
 
-    fn stop_listening(&mut self, open: &mut Open, place: usize) {
-        self.resting.retain(|(_, resting)| *resting != place);
+    fn stop_listening(&mut self, open: &mut SocketTable, place: usize) {
+        self.paused_listeners.retain(|(_, resting)| *resting != place);
         // Closing the only descriptor also removes it from epoll.
         open.listeners.remove(place);
     }
 
     fn watch(&mut self, token: u32, fd: RawFd) {
-        let watched = self.control(libc::EPOLL_CTL_ADD, fd, READABLE | BY_EDGE, token_data(Source::Watched, token));
+        let watched = self.control(libc::EPOLL_CTL_ADD, fd, READABLE | EDGE_TRIGGERED, token_data(Source::Watched, token));
         if let Err(error) = watched {
-            self.broken.get_or_insert(error);
+            self.fatal_error.get_or_insert(error);
         }
     }
 
     fn attach(&mut self, id: SocketId, socket: &mut Socket) {
         if let Err(error) = self.control(libc::EPOLL_CTL_ADD, socket.fd, RECEIVING, data(Source::Socket, id)) {
-            self.tell(Event::Ended { socket: id, error: Some(error) });
+            self.queue_event(Event::Ended { socket: id, error: Some(error) });
         }
     }
 
@@ -416,7 +416,7 @@ impl Driver for Epoll {
         });
         if let Err(error) = begun {
             socket.connecting = None;
-            self.tell(Event::Connected { socket: id, error: Some(error) });
+            self.queue_event(Event::Connected { socket: id, error: Some(error) });
         }
     }
 
@@ -439,7 +439,7 @@ impl Driver for Epoll {
         self.to_send.push(id);
     }
 
-    fn close(&mut self, open: &mut Open, id: SocketId) {
+    fn close(&mut self, open: &mut SocketTable, id: SocketId) {
         if let Some(socket) = open.socket(id)
             && !socket.ready.blocked
         {
@@ -455,7 +455,7 @@ impl Driver for Epoll {
         signal::raise(event_fd);
     }
 
-    fn hand_over(&mut self, open: &mut Open) {
+    fn hand_over(&mut self, open: &mut SocketTable) {
         let mut to_send = std::mem::take(&mut self.to_send);
         for id in to_send.drain(..) {
             if let Some(socket) = open.socket(id) {
@@ -471,8 +471,8 @@ impl Driver for Epoll {
         self.due.len() > self.quiet || !self.to_send.is_empty()
     }
 
-    fn enter(&mut self, open: &mut Open, wait: Wait) -> io::Result<()> {
-        if let Some(error) = self.broken.take() {
+    fn enter(&mut self, open: &mut SocketTable, wait: Wait) -> io::Result<()> {
+        if let Some(error) = self.fatal_error.take() {
             return Err(error);
         }
         self.taken = 0;
@@ -484,8 +484,8 @@ impl Driver for Epoll {
         if self.skipped {
             return Ok(());
         }
-        if !self.resting.is_empty() {
-            self.end_rests(open);
+        if !self.paused_listeners.is_empty() {
+            self.resume_listeners(open);
         }
         let limit = match wait {
             _ if is_due => Some(Duration::ZERO),
@@ -493,12 +493,12 @@ impl Driver for Epoll {
             Wait::Event => None,
             Wait::EventOr(limit) => Some(limit),
         };
-        let rests = self.resting.iter().map(|(until, _)| until.saturating_duration_since(Instant::now()));
+        let rests = self.paused_listeners.iter().map(|(until, _)| until.saturating_duration_since(Instant::now()));
         self.wait(rests.chain(limit).min())
     }
 
-    fn next(&mut self, open: &mut Open, buffers: &mut Buffers) -> Option<Completed> {
-        let Buffers::One(buffer) = buffers else { return None };
+    fn next(&mut self, open: &mut SocketTable, buffers: &mut Buffers) -> Option<Completed> {
+        let Buffers::Single(buffer) = buffers else { return None };
         if let Some((place, left)) = self.accepting {
             self.accepting = (left > 1).then_some((place, left - 1));
             return Some(self.accept(open, place));
@@ -511,8 +511,8 @@ impl Driver for Epoll {
                     self.read(id, socket, buffer)
                 }),
                 // The socket may have been closed since the event was queued.
-                Due::Tell(event) if event.socket().is_some_and(|id| open.socket(id).is_none()) => Completed::Nothing,
-                Due::Tell(event) => event.into(),
+                Due::Event(event) if event.socket().is_some_and(|id| open.socket(id).is_none()) => Completed::Nothing,
+                Due::Event(event) => event.into(),
             });
         }
         let libc::epoll_event { events, u64: data } = *self.events.get(self.taken)?;
@@ -529,7 +529,7 @@ impl Driver for Epoll {
         })
     }
 
-    fn end_events(&mut self, _: &mut Open, _: &mut Buffers) {}
+    fn end_events(&mut self, _: &mut SocketTable, _: &mut Buffers) {}
 
     fn enters(&self) -> u64 {
         self.waits

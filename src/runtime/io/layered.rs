@@ -5,7 +5,7 @@ use std::mem;
 use std::time::Instant;
 
 use super::driver::{Buffers, Completed, Driver};
-use super::{AnyDriver, Event, Io, SocketId, Told, ask};
+use super::{AnyDriver, Event, Io, SocketId, Pending, ask};
 use crate::runtime::limits::{HANDSHAKE_TIME_A_TICK, WIRE_BYTES};
 use crate::runtime::socket::Receiving;
 use crate::runtime::transport::{Layer, Transport};
@@ -40,7 +40,7 @@ impl<M> Io<M> {
             return None;
         }
         let id = self.handshakes.pop_front()?;
-        let is_wanted = !self.open.ending && self.open.has(id);
+        let is_wanted = !self.open.is_shutting_down && self.open.is_open(id);
         let Some(layer) = self.layer(id).filter(|_| is_wanted) else { return Some(Completed::Nothing) };
         let (input, started) = (mem::take(&mut layer.handshake_input), Instant::now());
         let completed = self.on_wire(id, &input);
@@ -52,10 +52,10 @@ impl<M> Io<M> {
     pub(super) fn receive_into_layered(&mut self, id: SocketId, buffer: Vec<u8>, max: usize) {
         let Some(layer) = self.layer(id) else { return };
         layer.into = Some((buffer, max));
-        if layer.held.is_empty() {
+        if layer.buffered.is_empty() {
             self.receive_wire(id, max);
         } else {
-            self.told.push_back(Told::Held(id));
+            self.pending.push_back(Pending::BufferedInput(id));
         }
     }
 
@@ -67,21 +67,21 @@ impl<M> Io<M> {
     }
 
     /// Delivers a transport's buffered plaintext after the service has resumed receiving.
-    pub(super) fn tell_held(&mut self, id: SocketId) -> Completed {
+    pub(super) fn deliver_buffered(&mut self, id: SocketId) -> Completed {
         let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return Completed::Nothing };
         let is_armed = matches!(socket.receiving, Receiving::Armed | Receiving::Starved);
         let Some(layer) = &mut socket.layer else { return Completed::Nothing };
-        let mut plain = mem::take(&mut layer.held);
+        let mut plain = mem::take(&mut layer.buffered);
         let filled = layer.fill(&mut plain);
         if filled.is_none() && is_armed {
-            return Completed::Opened { socket: id, plain, stopped: false };
+            return Completed::Decoded { socket: id, plain, stopped: false };
         }
-        layer.held = plain;
+        layer.buffered = plain;
         filled.map_or(Completed::Nothing, |buffer| Event::ReceivedInto { socket: id, buffer }.into())
     }
 
     /// Takes back a plaintext buffer for reuse.
-    pub(in crate::runtime) fn give_back(&mut self, mut plain: Vec<u8>) {
+    pub(in crate::runtime) fn recycle_plaintext(&mut self, mut plain: Vec<u8>) {
         plain.clear();
         self.plain = plain;
     }
@@ -91,15 +91,15 @@ impl<M> Io<M> {
         let id = match &completed {
             Completed::Received { socket, .. } => Some(*socket),
             Completed::Event { event, .. } => event.socket(),
-            Completed::Nothing | Completed::Unclaimed { .. } | Completed::Opened { .. } => None,
+            Completed::Nothing | Completed::Unclaimed { .. } | Completed::Decoded { .. } => None,
         };
         let Some(id) = id.filter(|id| self.layer(*id).is_some()) else { return completed };
         match completed {
             Completed::Received { buffer, len, stopped, .. } => {
-                let decoded = self.take_wire(id, buffers.get(buffer, len));
+                let decoded = self.decode_wire(id, buffers.get(buffer, len));
                 buffers.give_back(buffer);
                 match decoded {
-                    Ok(plain) => Completed::Opened { socket: id, plain, stopped },
+                    Ok(plain) => Completed::Decoded { socket: id, plain, stopped },
                     Err(error) => self.end_layer(id, Some(error)),
                 }
             }
@@ -128,7 +128,7 @@ impl<M> Io<M> {
                     && socket.sending.is_none()
                     && let Some(layer) = &mut socket.layer
                 {
-                    layer.speak(socket.fd);
+                    layer.flush_control_output(socket.fd);
                 }
                 completed
             }
@@ -136,15 +136,15 @@ impl<M> Io<M> {
     }
 
     /// Decodes `wire` and returns the plaintext, preceded by any buffered plaintext.
-    fn take_wire(&mut self, id: SocketId, wire: &[u8]) -> io::Result<Vec<u8>> {
+    fn decode_wire(&mut self, id: SocketId, wire: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = mem::take(&mut self.plain);
         let Some(socket) = self.open.socket(id) else { return Ok(plain) };
         let (fd, has_send) = (socket.fd, socket.sending.is_some());
         let Some(layer) = &mut socket.layer else { return Ok(plain) };
-        plain.append(&mut layer.held);
+        plain.append(&mut layer.buffered);
         let was_open = layer.is_open;
         layer.receive(fd, wire, &mut plain, was_open && has_send)?;
-        if layer.has_answer() {
+        if layer.has_control_output() {
             // The control output waits for the send to complete, so that completion must not be delayed.
             socket.quiet = false;
         }
@@ -157,7 +157,7 @@ impl<M> Io<M> {
 
     /// Handles bytes received for a handshake or for [`Io::receive_into`].
     fn on_wire(&mut self, id: SocketId, wire: &[u8]) -> Completed {
-        let mut plain = match self.take_wire(id, wire) {
+        let mut plain = match self.decode_wire(id, wire) {
             Ok(plain) => plain,
             Err(error) => return self.end_layer(id, Some(error)),
         };
@@ -169,8 +169,8 @@ impl<M> Io<M> {
         } else {
             layer.fill(&mut plain).map(|buffer| Event::ReceivedInto { socket: id, buffer })
         };
-        layer.held.append(&mut plain);
-        self.give_back(plain);
+        layer.buffered.append(&mut plain);
+        self.recycle_plaintext(plain);
         match event {
             Some(event) => event.into(),
             None => {
@@ -188,13 +188,13 @@ impl<M> Io<M> {
             // Report an error, or queued output would wait forever.
             error = Some(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer disconnected during the handshake"));
         }
-        let plain = mem::take(&mut layer.held);
+        let plain = mem::take(&mut layer.buffered);
         if plain.is_empty() {
             return self.end_layer(id, error);
         }
         // The service has just asked for this plaintext. Deliver it first and the end afterwards.
-        self.told.push_back(Told::Event(Event::Ended { socket: id, error }));
-        Completed::Opened { socket: id, plain, stopped: false }
+        self.pending.push_back(Pending::Event(Event::Ended { socket: id, error }));
+        Completed::Decoded { socket: id, plain, stopped: false }
     }
 
     /// Reports that the connection has ended or its transport has failed.

@@ -29,15 +29,15 @@ pub struct Listener {
 }
 
 #[derive(Default)]
-pub struct Open {
+pub struct SocketTable {
     sockets: Slab<Socket>,
     next_generation: u32,
     pub listeners: Slab<Listener>,
     /// Whether the executor is shutting down and has stopped receiving.
-    pub ending: bool,
+    pub is_shutting_down: bool,
 }
 
-impl Open {
+impl SocketTable {
     pub fn add(&mut self, fd: OwnedFd) -> SocketId {
         self.insert(fd.into_raw_fd())
     }
@@ -65,7 +65,7 @@ impl Open {
     }
 
     /// Returns whether the socket exists and is not closing.
-    pub fn has(&mut self, id: SocketId) -> bool {
+    pub fn is_open(&mut self, id: SocketId) -> bool {
         self.socket(id).is_some_and(|socket| !socket.closing)
     }
 
@@ -77,7 +77,7 @@ impl Open {
     /// Shuts down all connections.
     pub fn hang_up(&mut self) {
         for (_, socket) in &mut self.sockets {
-            socket.say_goodbye();
+            socket.close_transport();
             descriptor::hang_up(socket.fd);
         }
     }

@@ -10,7 +10,7 @@ use io_uring::{cqueue, opcode, squeue, types};
 use tracing::warn;
 
 use super::driver::{Buffers, Completed, Driver};
-use super::socket_table::{Open, tag, untag};
+use super::socket_table::{SocketTable, tag, untag};
 use super::{Event, SocketId};
 use crate::runtime::activity::Activity;
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, RECEIVE_BUFFERS};
@@ -45,7 +45,7 @@ fn token_data(op: Op, token: u32) -> u64 {
 }
 
 /// Returns whether `completion` only finishes a quiet send.
-fn is_end_of_quiet_send(open: &mut Open, completion: &cqueue::Entry) -> bool {
+fn is_end_of_quiet_send(open: &mut SocketTable, completion: &cqueue::Entry) -> bool {
     let (op, id) = untag(completion.user_data());
     op == Op::Send as u8
         && usize::try_from(completion.result())
@@ -66,10 +66,10 @@ pub struct Uring {
     event_fd: RawFd,
     /// The user data of wake-ups that failed as ring messages. These wake-ups use the eventfd instead. The user data
     /// includes the ring, so a failure on a replaced ring does not affect the new ring.
-    slow_wake: Vec<u64>,
+    failed_ring_wakeups: Vec<u64>,
     activity: Activity,
     /// Whether sends were pushed since the ring was last entered.
-    sends: bool,
+    has_new_sends: bool,
     /// Whether the ring was already entered to submit those sends. Their completions belong to the next tick.
     is_entered: bool,
     /// Completions collected early. They are handled before those still in the ring.
@@ -77,7 +77,7 @@ pub struct Uring {
     /// Whether any completion in `early` must be handled before sleeping.
     is_urgent: bool,
     /// A ring error that is fatal to the executor.
-    broken: Option<io::Error>,
+    fatal_error: Option<io::Error>,
 }
 
 impl Uring {
@@ -97,13 +97,13 @@ impl Uring {
             starved: VecDeque::new(),
             watched: Vec::new(),
             event_fd,
-            slow_wake: Vec::new(),
+            failed_ring_wakeups: Vec::new(),
             activity: Activity::new(),
-            sends: false,
+            has_new_sends: false,
             is_entered: false,
             early: VecDeque::new(),
             is_urgent: false,
-            broken: None,
+            fatal_error: None,
         };
         uring.poll_own_event_fd();
         Ok((uring, buffers))
@@ -143,7 +143,7 @@ impl Uring {
         let mut kept = None;
         while kept.replace(self.early.len()) != Some(self.early.len()) {
             if let Err(error) = self.ring.enter(Wait::No, 0) {
-                self.broken.get_or_insert(error);
+                self.fatal_error.get_or_insert(error);
             }
             self.early.extend(std::iter::from_fn(|| self.ring.next()));
         }
@@ -153,7 +153,7 @@ impl Uring {
     fn push(&mut self, entry: squeue::Entry, data: u64) {
         // SAFETY: every entry is built from memory owned by `Socket` (kept until the completion), or from none.
         if let Err(error) = unsafe { self.ring.push(&entry.user_data(data)) } {
-            self.broken.get_or_insert(error);
+            self.fatal_error.get_or_insert(error);
         }
     }
 
@@ -188,10 +188,10 @@ impl Uring {
 
     /// Re-arms the receives of sockets that found no buffer, limited to a number that is likely to get one. Re-arming
     /// all would make most fail again, which is quadratic with thousands of busy connections.
-    fn feed_starved(&mut self, open: &mut Open) {
+    fn rearm_starved(&mut self, open: &mut SocketTable) {
         for _ in 0..usize::from(RECEIVE_BUFFERS / 2).min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
-            let ending = open.ending;
+            let ending = open.is_shutting_down;
             if let Some(socket) = open.socket(id)
                 && matches!(socket.receiving, Receiving::Starved)
             {
@@ -203,7 +203,7 @@ impl Uring {
         }
     }
 
-    fn finish_close(&mut self, open: &mut Open, id: SocketId) {
+    fn finish_close(&mut self, open: &mut SocketTable, id: SocketId) {
         if open.socket(id).is_some_and(|socket| socket.closing && !socket.busy()) {
             let socket = open.remove(id);
             self.close_fd(socket.fd);
@@ -211,7 +211,7 @@ impl Uring {
     }
 
     /// Updates the socket state for a completion, and returns the result for the service.
-    fn complete(&mut self, open: &mut Open, completion: &cqueue::Entry) -> Completed {
+    fn complete(&mut self, open: &mut SocketTable, completion: &cqueue::Entry) -> Completed {
         let (op, id) = untag(completion.user_data());
         let result = completion.result();
         let flags = completion.flags();
@@ -223,7 +223,7 @@ impl Uring {
             op if op == Op::Accept as u8 => self.complete_accept(open, id.index as usize, result, flags),
             op if op == Op::WakeUp as u8 => {
                 // The kernel cannot post to that ring.
-                self.slow_wake.push(completion.user_data());
+                self.failed_ring_wakeups.push(completion.user_data());
                 signal::raise(id.index as RawFd);
                 Completed::Nothing
             }
@@ -250,7 +250,7 @@ impl Uring {
         }
     }
 
-    fn complete_accept(&mut self, open: &mut Open, place: usize, result: i32, flags: u32) -> Completed {
+    fn complete_accept(&mut self, open: &mut SocketTable, place: usize, result: i32, flags: u32) -> Completed {
         let ended = !cqueue::more(flags);
         let (listener, closed) = (open.listeners[place].token, open.listeners[place].fd.is_none());
         if result >= 0 {
@@ -262,7 +262,7 @@ impl Uring {
             return Event::Accepted { listener, fd }.into();
         }
         let error = io::Error::from_raw_os_error(-result);
-        if closed || result == -libc::ECANCELED || descriptor::is_of_client(&error) {
+        if closed || result == -libc::ECANCELED || descriptor::is_transient_accept_error(&error) {
             if ended {
                 self.listen(open, place);
             }
@@ -274,9 +274,9 @@ impl Uring {
         Event::AcceptFailed { listener, error }.into()
     }
 
-    fn complete_receive(&mut self, open: &mut Open, id: SocketId, result: i32, flags: u32) -> Completed {
+    fn complete_receive(&mut self, open: &mut SocketTable, id: SocketId, result: i32, flags: u32) -> Completed {
         let buffer = cqueue::buffer_select(flags);
-        let ending = open.ending;
+        let ending = open.is_shutting_down;
         let Some(socket) = open.socket(id) else { return Completed::Unclaimed { buffer } };
         let mut stopped = false;
         if !cqueue::more(flags) {
@@ -293,7 +293,7 @@ impl Uring {
                 if !cqueue::more(flags) && !stopped && !ending {
                     self.receive(id, socket);
                 }
-                self.activity.note(&mut socket.seen);
+                self.activity.record_input(&mut socket.activity_window);
                 Completed::Received { socket: id, buffer, len: result as usize, stopped }
             }
             0 => Completed::Event { event: Event::Ended { socket: id, error: None }, buffer },
@@ -313,7 +313,7 @@ impl Uring {
         }
     }
 
-    fn complete_receive_into(&mut self, open: &mut Open, id: SocketId, result: i32) -> Completed {
+    fn complete_receive_into(&mut self, open: &mut SocketTable, id: SocketId, result: i32) -> Completed {
         let Some(socket) = open.socket(id) else { return Completed::Nothing };
         // SAFETY: the kernel has written `result` bytes to the buffer of this receive.
         let Some(buffer) = (unsafe { socket.received_into(result.max(0) as usize) }) else { return Completed::Nothing };
@@ -328,7 +328,7 @@ impl Uring {
         }
     }
 
-    fn complete_connect(&mut self, open: &mut Open, id: SocketId, result: i32) -> Completed {
+    fn complete_connect(&mut self, open: &mut SocketTable, id: SocketId, result: i32) -> Completed {
         let Some(socket) = open.socket(id) else { return Completed::Nothing };
         socket.connecting = None;
         if socket.closing {
@@ -339,7 +339,7 @@ impl Uring {
         Event::Connected { socket: id, error }.into()
     }
 
-    fn complete_send(&mut self, open: &mut Open, id: SocketId, result: i32) -> Completed {
+    fn complete_send(&mut self, open: &mut SocketTable, id: SocketId, result: i32) -> Completed {
         let Some(socket) = open.socket(id) else { return Completed::Nothing };
         if socket.closing {
             socket.take_send();
@@ -362,7 +362,7 @@ impl Uring {
 
 impl Driver for Uring {
     /// Arms the accept of a listener, or forgets one that was closed.
-    fn listen(&mut self, open: &mut Open, place: usize) {
+    fn listen(&mut self, open: &mut SocketTable, place: usize) {
         let Some(fd) = open.listeners[place].fd.as_ref().map(AsRawFd::as_raw_fd) else {
             open.listeners.remove(place);
             return;
@@ -371,7 +371,7 @@ impl Driver for Uring {
         self.push(entry, token_data(Op::Accept, place as u32));
     }
 
-    fn stop_listening(&mut self, open: &mut Open, place: usize) {
+    fn stop_listening(&mut self, open: &mut SocketTable, place: usize) {
         let Some(fd) = open.listeners[place].fd.take() else { return };
         // The accept in flight would hold the port until it is cancelled.
         descriptor::stop_accepting(&fd);
@@ -415,17 +415,17 @@ impl Driver for Uring {
 
     fn receive_into(&mut self, id: SocketId, socket: &mut Socket) {
         let fd = types::Fd(socket.fd);
-        let room = socket.room();
+        let room = socket.receive_space();
         let entry = opcode::Recv::new(fd, room.as_mut_ptr().cast(), room.len() as u32).build();
         self.push(entry, user_data(Op::ReceiveInto, id));
     }
 
     fn send(&mut self, id: SocketId, socket: &mut Socket) {
-        self.sends = true;
+        self.has_new_sends = true;
         self.push_send(id, socket);
     }
 
-    fn close(&mut self, open: &mut Open, id: SocketId) {
+    fn close(&mut self, open: &mut SocketTable, id: SocketId) {
         let Some(socket) = open.socket(id) else { return };
         // Notify the peer immediately. The descriptor stays open while the kernel has operations on it.
         descriptor::hang_up(socket.fd);
@@ -448,7 +448,7 @@ impl Driver for Uring {
 
     fn wake(&mut self, event_fd: RawFd, ring: Option<RawFd>) {
         let data = |ring: RawFd| user_data(Op::WakeUp, SocketId { index: event_fd as u32, generation: ring as u32 });
-        let Some(fd) = ring.filter(|fd| !self.slow_wake.contains(&data(*fd)) && *fd != self.ring.fd()) else {
+        let Some(fd) = ring.filter(|fd| !self.failed_ring_wakeups.contains(&data(*fd)) && *fd != self.ring.fd()) else {
             return signal::raise(event_fd);
         };
         let message = opcode::MsgRingData::new(types::Fd(fd), 0, token_data(Op::Ignore, 0), None);
@@ -457,12 +457,12 @@ impl Driver for Uring {
 
     /// Submits pending sends before sleeping, because they usually complete on submission. Submitting them with the
     /// sleep and waiting for a further event would need a timer, and arming one causes a VM exit on a virtual machine.
-    fn hand_over(&mut self, open: &mut Open) {
-        if !std::mem::take(&mut self.sends) {
+    fn hand_over(&mut self, open: &mut SocketTable) {
+        if !std::mem::take(&mut self.has_new_sends) {
             return;
         }
         if let Err(error) = self.ring.enter(Wait::No, 0) {
-            self.broken.get_or_insert(error);
+            self.fatal_error.get_or_insert(error);
             return;
         }
         self.is_entered = true;
@@ -476,8 +476,8 @@ impl Driver for Uring {
         self.is_urgent || self.ring.completions() > 0 || !self.starved.is_empty()
     }
 
-    fn enter(&mut self, _: &mut Open, wait: Wait) -> io::Result<()> {
-        if let Some(error) = self.broken.take() {
+    fn enter(&mut self, _: &mut SocketTable, wait: Wait) -> io::Result<()> {
+        if let Some(error) = self.fatal_error.take() {
             return Err(error);
         }
         let is_entered = std::mem::take(&mut self.is_entered);
@@ -491,20 +491,20 @@ impl Driver for Uring {
         Ok(())
     }
 
-    fn next(&mut self, open: &mut Open, _: &mut Buffers) -> Option<Completed> {
+    fn next(&mut self, open: &mut SocketTable, _: &mut Buffers) -> Option<Completed> {
         self.left = self.left.checked_sub(1)?;
         let completion = self.early.pop_front().or_else(|| self.ring.next())?;
         Some(self.complete(open, &completion))
     }
 
-    fn end_events(&mut self, open: &mut Open, buffers: &mut Buffers) {
+    fn end_events(&mut self, open: &mut SocketTable, buffers: &mut Buffers) {
         if self.starved.is_empty() {
             return;
         }
         if let Buffers::Provided(buffers) = buffers {
             buffers.circulate_more();
         }
-        self.feed_starved(open);
+        self.rearm_starved(open);
     }
 
     fn enters(&self) -> u64 {

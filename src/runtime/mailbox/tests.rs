@@ -36,7 +36,7 @@ fn a_queue_is_allocated_by_its_first_message_which_prevents_a_sleep() {
 fn a_queue_grows_up_to_the_limit_and_keeps_the_order() {
     let (mut sender, mut receiver) = pair();
     let mut sent = 0;
-    while !sender.holding() {
+    while !sender.has_unsent() {
         send(&mut sender, 0, sent..sent + 3);
         sent += 3;
         assert!(sent < 2 * MAILBOX_MESSAGES + 3);
@@ -52,8 +52,8 @@ fn a_queue_grows_up_to_the_limit_and_keeps_the_order() {
 fn an_idle_queue_is_freed_but_not_with_messages() {
     let (mut sender, mut receiver) = pair();
     let shed = |sender: &mut Mailboxes<usize>, receiver: &mut Mailboxes<usize>| {
-        (0..2).for_each(|_| sender.shed());
-        receiver.shed();
+        (0..2).for_each(|_| sender.free_idle_queues());
+        receiver.free_idle_queues();
     };
     send(&mut sender, 0, 0..100);
     shed(&mut sender, &mut receiver);
@@ -80,7 +80,7 @@ fn nothing_is_kept_for_an_executor_that_left_before_the_first_message() {
     let (mut sender, mut receiver) = pair();
     receiver.leave();
     send(&mut sender, 0, 0..2 * MAILBOX_MESSAGES);
-    assert!(!sender.holding());
+    assert!(!sender.has_unsent());
 }
 
 #[test]
@@ -90,16 +90,16 @@ fn queues_grow_and_are_freed_while_another_thread_takes_messages() {
     let sending = std::thread::spawn(move || {
         for first in (0..MESSAGES).step_by(10) {
             send(&mut sender, 0, first..first + 10);
-            (0..2).for_each(|_| sender.shed());
+            (0..2).for_each(|_| sender.free_idle_queues());
         }
-        while sender.holding() {
+        while sender.has_unsent() {
             send(&mut sender, 0, 0..0);
         }
     });
     let mut next = 0;
     while next < MESSAGES {
         receiver.adopt_queues();
-        receiver.shed();
+        receiver.free_idle_queues();
         while let Some(message) = receiver.take(REPLICATION) {
             assert_eq!(message, next);
             next += 1;

@@ -4,7 +4,7 @@ use super::optional_int;
 use crate::script::context::{Kind, STEP, charge, checkpoint, current};
 use crate::script::lua::*;
 use crate::script::sandbox::{check_writable, is_proxy, resolve_proxy};
-use crate::types::numbers::{parse_i64, whole};
+use crate::types::numbers::{parse_i64, as_integer};
 
 /// Lua's default for both parameters of the collector.
 const COLLECTOR_PERCENT: f64 = 200.0;
@@ -181,5 +181,5 @@ unsafe extern "C-unwind" fn tostring(l: State) -> c_int {
 /// Returns the integer that Lua's format `%.14g` prints for `number`, if it prints one.
 #[inline]
 fn plain_integer(number: f64) -> Option<i64> {
-    whole(number).filter(|whole| number.abs() < 1e14 && (*whole != 0 || number.is_sign_positive()))
+    as_integer(number).filter(|whole| number.abs() < 1e14 && (*whole != 0 || number.is_sign_positive()))
 }

@@ -23,7 +23,7 @@ fn restore(engine: &mut Engine, payload: &[u8], policy: &str) -> Result<Vec<u8>,
 }
 
 #[test]
-fn eviction_and_flush_reach_every_core() {
+fn eviction_and_flush_reach_every_shard() {
     let [first, second] = &mut two_engines();
     let add =
         |engine: &mut Engine, n| text(engine.program(Source::Body, format!("return {n}").as_bytes()).unwrap().name());
@@ -34,14 +34,14 @@ fn eviction_and_flush_reach_every_core() {
     add(second, 1001);
     let known = |engine: &mut Engine| [0, 1, 2, 3].map(|n| engine.program(Source::Sha, shas[n].as_bytes()).is_ok());
     assert_eq!(known(first), [true, true, false, true]);
-    assert_eq!(first.registry.figures().evicted_scripts, 1);
+    assert_eq!(first.registry.stats().evicted_scripts, 1);
     command(second, &["SCRIPT", "FLUSH"]).unwrap();
     add(first, 3);
     assert_eq!([known(first), known(second)], [[false, false, false, true]; 2]);
 }
 
 #[test]
-fn libraries_change_on_every_core_or_not_at_all() {
+fn libraries_change_on_every_shard_or_not_at_all() {
     let [first, second] = &mut two_engines();
     load(first, "a", &returning("f", 1)).unwrap();
     let payload = dump(first);
@@ -66,24 +66,24 @@ fn libraries_change_on_every_core_or_not_at_all() {
 #[test]
 fn a_damaged_payload_is_restored_or_changes_nothing() {
     let variable = |name, default| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default);
-    let (engine, mut dice) = (&mut engine(), Dice::new(variable("BASALT_TEST_SEED", 1)));
+    let (engine, mut rng) = (&mut engine(), Rng::new(variable("BASALT_TEST_SEED", 1)));
     load(engine, "a", &[returning("f", 1), returning("g", 2)].concat()).unwrap();
     load(engine, "b", "redis.register_function{function_name='h', callback=redis.log, flags={'no-writes'}}").unwrap();
     let (original, mut accepted) = (dump(engine), 0);
     for _ in 0..variable("BASALT_FUZZ_ITERATIONS", 0).max(2000) {
         let mut payload = rdb::checked_content(&original).unwrap().to_vec();
-        for _ in 0..=dice.below(3) {
-            let at = dice.below(payload.len());
-            match dice.below(5) {
+        for _ in 0..=rng.below(3) {
+            let at = rng.below(payload.len());
+            match rng.below(5) {
                 0 => payload.truncate(at + 1),
-                1 => payload.insert(at, dice.roll() as u8),
-                2 => payload[at] = dice.roll() as u8,
-                _ => payload[at] ^= 1 << dice.below(8),
+                1 => payload.insert(at, rng.next_u64() as u8),
+                2 => payload[at] = rng.next_u64() as u8,
+                _ => payload[at] ^= 1 << rng.below(8),
             }
         }
         rdb::seal(&mut payload, rdb::WRITE_VERSION);
         let before = engine.registry.libraries();
-        match restore(engine, &payload, ["FLUSH", "APPEND", "REPLACE"][dice.below(3)]) {
+        match restore(engine, &payload, ["FLUSH", "APPEND", "REPLACE"][rng.below(3)]) {
             Ok(_) => accepted += 1,
             Err(_) => assert!(engine.registry.libraries().codes().eq(before.codes())),
         }

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use super::{Engine, Event, Run, Source};
 use crate::commands::Error;
-use crate::resp::{Draws, Out, OwnedArgs, Pool, Proto, Writer};
-use crate::types::dice::Dice;
+use crate::resp::{RandomDraws, Out, OwnedArgs, Pool, Proto, Writer};
+use crate::types::rng::Rng;
 use crate::types::numbers::parse_u64;
 
-const MOST_REPLY_BYTES: usize = 256 << 10;
+const MAX_REPLY_BYTES: usize = 256 << 10;
 
 fn engine() -> Engine {
     Engine::new(Arc::default())
@@ -25,7 +25,7 @@ fn engine() -> Engine {
 fn start(engine: &mut Engine, source: Source, text: &str, rest: &[&str]) -> Result<Run, Error> {
     let args: OwnedArgs = ["EVAL", text, "1"].iter().chain(rest).collect();
     let program = engine.program(source, text.as_bytes())?;
-    engine.start(&program, &args.args(), rest.len().min(1), Proto::Resp3, MOST_REPLY_BYTES)
+    engine.start(&program, &args.args(), rest.len().min(1), Proto::Resp3, MAX_REPLY_BYTES)
 }
 
 fn step(run: &mut Run) -> Event {
@@ -40,7 +40,7 @@ fn step(run: &mut Run) -> Event {
                 let (mut pool, count) = (Pool::new(call.proto), parse_u64(word).unwrap());
                 pool.add(|out| out.bulk(&[b'x'; 100]));
                 out.array(count as usize);
-                out.draws(Draws::new(pool, count, Dice::new(1)));
+                out.draws(RandomDraws::new(pool, count, Rng::new(1)));
             }
             name => panic!("unknown command {}", name.escape_ascii()),
         }

@@ -69,7 +69,7 @@ fn interleaved_runs_keep_their_own_state() {
     let mut runs = inputs.map(|input| start(engine, Source::Body, body, &input).unwrap());
     while runs.each_mut().map(step) != [Event::Done; 2] {
         command(engine, &["SCRIPT", "FLUSH"]).unwrap();
-        engine.tend();
+        engine.maintain();
     }
     assert_eq!(runs.each_mut().map(finish), alone);
 }
@@ -96,7 +96,7 @@ fn runs_are_limited_and_outlive_their_engine() {
         (0..=MAX_RUNS).map_while(|_| start(&mut engine, Source::Body, "return 1", &[]).ok()).collect();
     assert_eq!(runs.len(), MAX_RUNS);
     runs.truncate(1);
-    (0..200).for_each(|_| engine.tend());
+    (0..200).for_each(|_| engine.maintain());
     assert!(engine.memory_bytes() < 1 << 20);
     drop(engine);
     assert_eq!(finish(&mut runs[0]), ":1");

@@ -230,14 +230,14 @@ fn the_endless_traversal_of_a_table_that_failed_to_grow_ticks() {
 }
 
 #[test]
-fn xpcall_has_room_for_its_status_behind_many_results() {
+fn xpcall_has_room_for_its_status_after_many_results() {
     let body = "local all = {xpcall(function() return ('a'):rep(99):byte(1, -1) end, error, 'ignored')}
         return {#all, all[1], all[100], xpcall(error, type)}";
     assert_eq!(eval(&mut engine(), body), "*5 :100 :1 :97 _ $3 nil");
 }
 
 #[test]
-fn a_library_that_keeps_all_memory_is_loaded_anew() {
+fn a_library_that_keeps_all_memory_is_reloaded() {
     let engine = &mut small_engine();
     let source = "local a, b, count = {}, {}, 0
         redis.register_function('count', function() count = count + 1 return count end)

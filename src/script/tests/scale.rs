@@ -17,7 +17,7 @@ fn a_change_of_one_library_does_not_copy_the_others() {
     load_counter(engine, 0, 1);
     let dump = command(engine, &["FUNCTION", "DUMP"]).unwrap();
     let payload = &dump[dump.iter().position(|byte| *byte == b'\n').unwrap() + 1..dump.len() - 2];
-    let before = engine.registry.figures();
+    let before = engine.registry.stats();
     let address = engine.registry.libraries().index_address();
     let replace = b"#!lua name=l1\nredis.register_function('g', function() end)";
     for words in [
@@ -29,7 +29,7 @@ fn a_change_of_one_library_does_not_copy_the_others() {
         command(engine, words).unwrap();
         assert_eq!(engine.registry.libraries().index_address(), address);
     }
-    assert_eq!(engine.registry.figures(), before);
+    assert_eq!(engine.registry.stats(), before);
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn a_removed_function_is_gone_before_the_cache_is_swept() {
     let replies = ["f0", "f1", "f2"].map(|name| invoke(engine, Source::Function, name));
     assert_eq!(replies, ["-ERR Function not found", ":100", ":2"]);
     assert_eq!(engine.compiled_count(), LIBRARIES);
-    engine.tend();
+    engine.maintain();
     assert_eq!(engine.compiled_count(), LIBRARIES - 1);
     command(engine, &["FUNCTION", "FLUSH"]).unwrap();
     assert_eq!(engine.compiled_count(), 0);

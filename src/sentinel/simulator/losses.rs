@@ -3,11 +3,11 @@
 use super::node::Support;
 use super::world::World;
 use super::{each_seed, settle};
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 
 /// Returns a group with some data, on a network fast enough that a healthy primary is never marked down.
 fn calm_world(seed: u64, support: Support) -> World {
-    let mut world = World::new(&mut Dice::new(seed));
+    let mut world = World::new(&mut Rng::new(seed));
     world.delay_ms = world.delay_ms.min(5);
     world.nodes.iter_mut().for_each(|node| node.support = support);
     world.run_until(3_000);
@@ -56,7 +56,7 @@ fn a_hand_over_succeeds_on_every_kind_of_primary() {
         world.run_for(100);
         world.ask_for_failover(0, &[]);
         world.run_for(2_000);
-        assert!(world.is_well() && world.primary() != Some(0), "{support:?}\n{}", world.describe());
+        assert!(world.has_converged() && world.primary() != Some(0), "{support:?}\n{}", world.describe());
         world.assert_has(&world.acknowledged, "after the hand-over");
     }
 }
@@ -133,24 +133,24 @@ fn a_replica_that_is_loading_takes_over_when_it_has_finished() {
 #[test]
 fn no_planned_operation_loses_an_acknowledged_write() {
     each_seed(4, |seed| {
-        let mut dice = Dice::new(seed);
-        let mut world = calm_world(seed, Support::ALL[dice.below(Support::ALL.len())]);
+        let mut rng = Rng::new(seed);
+        let mut world = calm_world(seed, Support::ALL[rng.below(Support::ALL.len())]);
         let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
         for _ in 0..20 {
-            let number = dice.below(nodes);
+            let number = rng.below(nodes);
             let is_spare = world.is_spare(number);
-            match dice.below(12) {
-                0..=3 => world.ask_for_failover(dice.below(sentinels), &[]),
-                4 => world.ask_for_failover(dice.below(sentinels), &["COORDINATED"]),
-                5 | 6 => world.lag(number, dice.below(5_000) as u64),
+            match rng.below(12) {
+                0..=3 => world.ask_for_failover(rng.below(sentinels), &[]),
+                4 => world.ask_for_failover(rng.below(sentinels), &["COORDINATED"]),
+                5 | 6 => world.lag(number, rng.below(5_000) as u64),
                 7 if is_spare => world.restart_empty(number),
                 8 if is_spare => world.end_node(number),
-                9 => world.leader_dies_in = Some(dice.below(30) as u32),
-                10 => world.restart_sentinel(dice.below(sentinels)),
+                9 => world.leader_dies_in = Some(rng.below(30) as u32),
+                10 => world.restart_sentinel(rng.below(sentinels)),
                 _ => world.heal(),
             }
-            let longest_ms = [20, 200, 3_000][dice.below(3)];
-            world.run_for(dice.below(longest_ms) as u64);
+            let longest_ms = [20, 200, 3_000][rng.below(3)];
+            world.run_for(rng.below(longest_ms) as u64);
         }
         world.heal();
         // Lets the last operation begin.

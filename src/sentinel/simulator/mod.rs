@@ -14,44 +14,44 @@ mod node;
 mod replication;
 mod world;
 
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 use node::Support;
 use world::{Host, World};
 
 /// Duration of the fault phase, in simulated milliseconds.
-const TROUBLE_MS: u64 = 12_000;
+const FAULT_PHASE_MS: u64 = 12_000;
 /// Time allowed for recovery after the faults. A failed attempt delays the next one by twice the failover timeout.
-const PEACE_MS: u64 = 60_000;
+const RECOVERY_MS: u64 = 60_000;
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }
 
 fn run(seed: u64) {
-    let mut dice = Dice::new(seed);
-    let mut world = World::new(&mut dice);
-    world.nodes.iter_mut().for_each(|node| node.support = Support::ALL[dice.below(Support::ALL.len())]);
+    let mut rng = Rng::new(seed);
+    let mut world = World::new(&mut rng);
+    world.nodes.iter_mut().for_each(|node| node.support = Support::ALL[rng.below(Support::ALL.len())]);
     // Let the Sentinels discover each other first.
     world.run_until(3_000);
     let mut at_ms = world.now_ms();
-    let end_ms = at_ms + TROUBLE_MS;
+    let end_ms = at_ms + FAULT_PHASE_MS;
     while at_ms < end_ms {
-        at_ms += dice.below(3_000) as u64;
+        at_ms += rng.below(3_000) as u64;
         world.run_until(at_ms);
-        disturb(&mut world, &mut dice);
+        inject_fault(&mut world, &mut rng);
     }
     world.heal();
     settle(&mut world, "no agreement after the trouble");
 
     let sentinels = world.sentinels.len();
-    (0..dice.below(sentinels.div_ceil(2))).for_each(|number| world.cut_off(Host::Sentinel(number)));
+    (0..rng.below(sentinels.div_ceil(2))).for_each(|number| world.cut_off(Host::Sentinel(number)));
     world.end_node(world.primary().expect("the group has converged"));
     settle(&mut world, "no failover by the majority");
 }
 
 fn settle(world: &mut World, failure: &str) {
-    let limit_ms = world.now_ms() + PEACE_MS;
-    while !world.is_well() {
+    let limit_ms = world.now_ms() + RECOVERY_MS;
+    while !world.has_converged() {
         assert!(world.now_ms() < limit_ms, "{failure}\n{}", world.describe());
         let next_ms = world.now_ms() + 100;
         world.run_until(next_ms);
@@ -59,25 +59,25 @@ fn settle(world: &mut World, failure: &str) {
 }
 
 /// Injects or repairs a random fault.
-fn disturb(world: &mut World, dice: &mut Dice) {
+fn inject_fault(world: &mut World, rng: &mut Rng) {
     let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
-    match dice.below(16) {
+    match rng.below(16) {
         0..=2 => world.end_node(world.primary().unwrap_or(0)),
-        3 => world.end_node(dice.below(nodes)),
-        4 | 5 => world.start_node(dice.below(nodes)),
-        6 => world.restart_sentinel(dice.below(sentinels)),
+        3 => world.end_node(rng.below(nodes)),
+        4 | 5 => world.start_node(rng.below(nodes)),
+        6 => world.restart_sentinel(rng.below(sentinels)),
         7 => {
             let host =
-                if dice.below(2) == 0 { Host::Node(dice.below(nodes)) } else { Host::Sentinel(dice.below(sentinels)) };
+                if rng.below(2) == 0 { Host::Node(rng.below(nodes)) } else { Host::Sentinel(rng.below(sentinels)) };
             world.cut_off(host);
         }
         8 => world.join_all(),
-        9 => world.fill_disk(dice.below(sentinels)),
-        10 => world.restart_empty(dice.below(nodes)),
-        11 => world.lag(dice.below(nodes), dice.below(5_000) as u64),
-        12 => world.leader_dies_in = Some(dice.below(30) as u32),
-        13 => world.ask_for_failover(dice.below(sentinels), &["FORCE"]),
-        _ => world.ask_for_failover(dice.below(sentinels), &[]),
+        9 => world.fill_disk(rng.below(sentinels)),
+        10 => world.restart_empty(rng.below(nodes)),
+        11 => world.lag(rng.below(nodes), rng.below(5_000) as u64),
+        12 => world.leader_dies_in = Some(rng.below(30) as u32),
+        13 => world.ask_for_failover(rng.below(sentinels), &["FORCE"]),
+        _ => world.ask_for_failover(rng.below(sentinels), &[]),
     }
 }
 
@@ -103,20 +103,20 @@ fn each_seed(share: u64, run: fn(u64)) {
 /// If a connection lost data, each later reply would be matched to the wrong command.
 #[test]
 fn a_connection_that_outlasts_a_partition_loses_nothing() {
-    let mut world = World::new(&mut Dice::new(1));
+    let mut world = World::new(&mut Rng::new(1));
     world.run_until(3_000);
     world.cut_off(Host::Node(0));
     world.run_until(3_800);
-    let unanswered = world.most_unanswered();
+    let unanswered = world.max_pending();
     world.join_all();
     world.run_until(6_000);
-    assert!(world.most_unanswered() < unanswered);
+    assert!(world.max_pending() < unanswered);
 }
 
 #[test]
 fn the_last_node_is_a_primary_again_after_following_a_dead_one() {
     for seed in 1..=5 {
-        let mut world = World::new(&mut Dice::new(seed));
+        let mut world = World::new(&mut Rng::new(seed));
         world.run_until(3_000);
         (1..world.nodes.len()).for_each(|number| world.end_node(number));
         let dead = world.nodes[1].address.clone();

@@ -54,7 +54,7 @@ pub struct HandOver {
 #[derive(Debug)]
 pub struct Node {
     pub address: Address,
-    pub runs: bool,
+    pub is_running: bool,
     pub support: Support,
     /// Basalt refuses to copy a primary that has restarted empty; Redis does not.
     pub guards_data: bool,
@@ -63,7 +63,7 @@ pub struct Node {
     pub saved_primary: Option<Address>,
     pub upstream: Upstream,
     /// The node was explicitly pointed at its primary, so it copies that primary even if it is empty.
-    pub obeys: bool,
+    pub is_sync_forced: bool,
     /// No data arrives before this time, although the link is up.
     pub lags_until_ms: u64,
     pub data: Vec<u64>,
@@ -99,13 +99,13 @@ impl Node {
     pub fn new(number: usize, address: Address, primary: Option<Address>) -> Node {
         Node {
             address,
-            runs: true,
+            is_running: true,
             support: Support::Failover,
             guards_data: true,
             upstream: if primary.is_some() { Upstream::Up { id: "first".to_owned() } } else { Upstream::Down },
             saved_primary: primary.clone(),
             primary,
-            obeys: false,
+            is_sync_forced: false,
             lags_until_ms: 0,
             data: Vec::new(),
             id: "first".to_owned(),
@@ -123,17 +123,17 @@ impl Node {
     }
 
     pub fn end(&mut self) {
-        self.runs = false;
+        self.is_running = false;
         self.subscribers.clear();
         self.queued.clear();
         self.held.clear();
-        (self.hand_over, self.paused_until_ms, self.obeys) = (None, 0, false);
+        (self.hand_over, self.paused_until_ms, self.is_sync_forced) = (None, 0, false);
         self.upstream = Upstream::Down;
     }
 
     pub fn start(&mut self) {
-        if !self.runs {
-            self.runs = true;
+        if !self.is_running {
+            self.is_running = true;
             self.starts += 1;
             self.started_empty = self.data.is_empty();
             self.primary.clone_from(&self.saved_primary);
@@ -157,7 +157,7 @@ impl Node {
         if self.id != history.id {
             (self.id, self.parent) = (history.id.clone(), history.parent.clone());
         }
-        (self.obeys, self.started_empty) = (false, false);
+        (self.is_sync_forced, self.started_empty) = (false, false);
         self.upstream = Upstream::Up { id: history.id.clone() };
     }
 
@@ -186,7 +186,7 @@ impl Node {
                 self.branch();
             }
         }
-        self.obeys = primary.is_some();
+        self.is_sync_forced = primary.is_some();
         self.primary = primary;
     }
 
@@ -232,13 +232,13 @@ impl Node {
             }
             (_, None) => {
                 outcome.kills_clients = words.contains(&"KILL");
-                self.obey(from, words, replicas, now_ms).to_owned()
+                self.apply(from, words, replicas, now_ms).to_owned()
             }
         };
         outcome
     }
 
-    fn obey(&mut self, from: ConnectionId, words: &[&str], replicas: &[Address], now_ms: u64) -> &'static str {
+    fn apply(&mut self, from: ConnectionId, words: &[&str], replicas: &[Address], now_ms: u64) -> &'static str {
         let address = |host: &str, port: &str| Address::new(host, port.parse().expect("a port"));
         let after = |ms: &str| now_ms + ms.parse::<u64>().expect("a time");
         match words {

@@ -19,7 +19,7 @@ pub struct Replication<'a> {
 impl Replication<'_> {
     pub fn step(&mut self) {
         for number in 0..self.nodes.len() {
-            if self.nodes[number].runs {
+            if self.nodes[number].is_running {
                 self.hand_over(number);
                 self.follow(number);
             }
@@ -28,7 +28,7 @@ impl Replication<'_> {
 
     /// The other node at `address`, if `number` can reach it.
     fn reach(&self, number: usize, address: &Address) -> Option<usize> {
-        let other = self.nodes.iter().position(|node| node.address == *address && node.runs)?;
+        let other = self.nodes.iter().position(|node| node.address == *address && node.is_running)?;
         (other != number && !self.is_cut[number] && !self.is_cut[other]).then_some(other)
     }
 
@@ -83,12 +83,12 @@ impl Replication<'_> {
             _ if !accepts => node.upstream = Upstream::Down,
             _ if is_continued => node.adopt(&history),
             Upstream::Syncing { until_ms } if now_ms < until_ms => {}
-            Upstream::Syncing { .. } if !is_emptied || !node.guards_data || node.obeys || node.data.is_empty() => {
+            Upstream::Syncing { .. } if !is_emptied || !node.guards_data || node.is_sync_forced || node.data.is_empty() => {
                 node.lose_data();
                 node.upstream =
                     Upstream::Loading { until_ms: now_ms + LOAD_MS, snapshot: source.data.clone(), history };
             }
-            _ if is_emptied && node.guards_data && !node.obeys && !node.data.is_empty() => {
+            _ if is_emptied && node.guards_data && !node.is_sync_forced && !node.data.is_empty() => {
                 node.upstream = Upstream::Refused;
             }
             _ => node.upstream = Upstream::Syncing { until_ms: now_ms + self.sync_ms },

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::node::{ConnectionId, Node};
 use super::replication::Replication;
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer, reply};
 use crate::sentinel::address::Address;
@@ -26,7 +26,7 @@ pub enum Host {
 
 pub struct Watcher {
     machine: Sentinel,
-    runs: bool,
+    is_running: bool,
     /// The directives on its simulated disk.
     saved: Vec<String>,
     is_disk_full: bool,
@@ -71,7 +71,7 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub sentinels: Vec<Watcher>,
     now_ms: u64,
-    dice: Dice,
+    rng: Rng,
     pub delay_ms: usize,
     /// How long a snapshot takes to arrive.
     pub sync_ms: u64,
@@ -84,7 +84,7 @@ pub struct World {
     /// Number of times a Sentinel has marked the primary down.
     pub primary_downs: usize,
     /// Scheduled events, ordered by time and then by insertion.
-    happenings: BTreeMap<(u64, u64), WorldEvent>,
+    schedule_queue: BTreeMap<(u64, u64), WorldEvent>,
     next: u64,
     connections: BTreeMap<ConnectionId, Connection>,
     /// Arrival time of the last message per connection and direction, which keeps messages in order.
@@ -102,7 +102,7 @@ pub struct World {
     primaries: BTreeMap<u64, Address>,
 }
 
-fn place(host: Host) -> Address {
+fn address_of(host: Host) -> Address {
     match host {
         Host::Node(number) => Address::new(&format!("10.0.0.{}", number + 1), 6379),
         Host::Sentinel(number) => Address::new(&format!("10.0.1.{}", number + 1), 26379),
@@ -134,32 +134,32 @@ impl Watcher {
 }
 
 impl World {
-    pub fn new(dice: &mut Dice) -> World {
-        let sentinels = [3, 3, 3, 4, 5, 5, 7, 9][dice.below(8)];
-        let nodes = 2 + dice.below(3);
-        let primary = place(Host::Node(0));
+    pub fn new(rng: &mut Rng) -> World {
+        let sentinels = [3, 3, 3, 4, 5, 5, 7, 9][rng.below(8)];
+        let nodes = 2 + rng.below(3);
+        let primary = address_of(Host::Node(0));
         let mut world = World {
             nodes: (0..nodes)
-                .map(|number| Node::new(number, place(Host::Node(number)), (number > 0).then(|| primary.clone())))
+                .map(|number| Node::new(number, address_of(Host::Node(number)), (number > 0).then(|| primary.clone())))
                 .collect(),
             sentinels: Vec::new(),
             now_ms: 0,
-            dice: Dice::new(dice.below(usize::MAX) as u64),
-            delay_ms: [1, 5, 30][dice.below(3)],
+            rng: Rng::new(rng.below(usize::MAX) as u64),
+            delay_ms: [1, 5, 30][rng.below(3)],
             sync_ms: 500,
             clients_write: true,
             clients: vec![None; sentinels],
             acknowledged: Vec::new(),
             leader_dies_in: None,
             primary_downs: 0,
-            happenings: BTreeMap::new(),
+            schedule_queue: BTreeMap::new(),
             next: 0,
             connections: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             closed: BTreeSet::new(),
             cut: BTreeSet::new(),
             held: Vec::new(),
-            quorum: 1 + dice.below(sentinels / 2 + 1),
+            quorum: 1 + rng.below(sentinels / 2 + 1),
             events: Vec::new(),
             leaders: BTreeMap::new(),
             primaries: BTreeMap::new(),
@@ -173,14 +173,14 @@ impl World {
             ];
             let watcher = world.make_sentinel(lines.to_vec());
             world.sentinels.push(watcher);
-            world.after(number);
+            world.run_actions(number);
         }
         world.schedule(0, WorldEvent::Step);
         world
     }
 
     fn make_sentinel(&mut self, saved: Vec<String>) -> Watcher {
-        let mut machine = Sentinel::new(self.dice.below(usize::MAX) as u64, 0);
+        let mut machine = Sentinel::new(self.rng.below(usize::MAX) as u64, 0);
         let words = |line: &String| line.split(' ').skip(1).map(str::to_owned).collect();
         machine.load(&saved.iter().map(words).collect::<Vec<_>>()).expect("saved directives load");
         machine.identity.port = 26379;
@@ -188,10 +188,10 @@ impl World {
         machine.handle(Event::Woken, 0);
         Watcher {
             machine,
-            runs: true,
+            is_running: true,
             saved,
             is_disk_full: false,
-            drift: self.dice.below(100) as i64 - 50,
+            drift: self.rng.below(100) as i64 - 50,
             began_ms: self.now_ms,
             connections: BTreeMap::new(),
             wakes_ms: None,
@@ -212,7 +212,7 @@ impl World {
     // Faults
 
     pub fn primary(&self) -> Option<usize> {
-        self.nodes.iter().position(|node| node.runs && node.primary.is_none())
+        self.nodes.iter().position(|node| node.is_running && node.primary.is_none())
     }
 
     pub fn end_node(&mut self, number: usize) {
@@ -242,13 +242,13 @@ impl World {
     pub fn is_spare(&self, number: usize) -> bool {
         let node = &self.nodes[number];
         let is_source =
-            |other: &Node| other.runs && other.primary.is_none() && node.primary.as_ref() == Some(&other.address);
+            |other: &Node| other.is_running && other.primary.is_none() && node.primary.as_ref() == Some(&other.address);
         node.hand_over.is_none() && node.saved_primary.is_some() && self.nodes.iter().any(is_source)
     }
 
     /// Kills a Sentinel. Messages that it has already sent still arrive.
     fn end_sentinel(&mut self, number: usize) {
-        self.sentinels[number].runs = false;
+        self.sentinels[number].is_running = false;
         let to_it = self.connections.iter().filter(|(_, connection)| connection.to == Host::Sentinel(number));
         for connection in to_it.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.fail(connection, false);
@@ -268,7 +268,7 @@ impl World {
         }
         let saved = self.sentinels[number].saved.clone();
         self.sentinels[number] = self.make_sentinel(saved);
-        self.after(number);
+        self.run_actions(number);
     }
 
     /// Partitions a host until `join_all`. Data sent on a connection that has ended by then is lost.
@@ -293,14 +293,14 @@ impl World {
         (0..self.nodes.len()).for_each(|number| self.start_node(number));
         self.leader_dies_in = None;
         for number in 0..self.sentinels.len() {
-            if !self.sentinels[number].runs {
+            if !self.sentinels[number].is_running {
                 self.restart_sentinel(number);
             }
         }
     }
 
     pub fn ask_for_failover(&mut self, sentinel: usize, options: &[&str]) {
-        if !self.sentinels[sentinel].runs {
+        if !self.sentinels[sentinel].is_running {
             return;
         }
         let mut args = OwnedArgs::default();
@@ -311,10 +311,10 @@ impl World {
     // Time
 
     pub fn run_until(&mut self, until_ms: u64) {
-        while let Some(next) = self.happenings.first_entry().filter(|next| next.key().0 <= until_ms) {
+        while let Some(next) = self.schedule_queue.first_entry().filter(|next| next.key().0 <= until_ms) {
             self.now_ms = next.key().0;
             let world_event = next.remove();
-            self.happen(world_event);
+            self.process(world_event);
         }
         self.now_ms = until_ms;
     }
@@ -324,13 +324,13 @@ impl World {
     }
 
     fn schedule(&mut self, at_ms: u64, world_event: WorldEvent) {
-        self.happenings.insert((at_ms, self.next), world_event);
+        self.schedule_queue.insert((at_ms, self.next), world_event);
         self.next += 1;
     }
 
     fn delay(&mut self) -> u64 {
-        let slow = if self.dice.below(50) == 0 { 20 } else { 1 };
-        (self.dice.below(self.delay_ms + 1) * slow) as u64
+        let slow = if self.rng.below(50) == 0 { 20 } else { 1 };
+        (self.rng.below(self.delay_ms + 1) * slow) as u64
     }
 
     /// Sends bytes over a connection, preserving order.
@@ -356,32 +356,32 @@ impl World {
         self.schedule(at_ms, WorldEvent::Failed { connection, refused });
     }
 
-    fn happen(&mut self, world_event: WorldEvent) {
+    fn process(&mut self, world_event: WorldEvent) {
         match world_event {
             WorldEvent::Connected(connection) => {
                 let Some(of) = self.connections.get_mut(&connection) else { return };
                 of.is_up = true;
                 let (sentinel, link, line) = (of.sentinel, of.link, of.line);
-                let ip: IpAddr = place(Host::Sentinel(sentinel)).host.parse().expect("an address");
-                self.tell(sentinel, Event::Connected { link, line, own_ip: Some(ip), peer_ip: None });
+                let ip: IpAddr = address_of(Host::Sentinel(sentinel)).host.parse().expect("an address");
+                self.dispatch(sentinel, Event::Connected { link, line, own_ip: Some(ip), peer_ip: None });
             }
             WorldEvent::Failed { connection, refused } => {
                 let Some(of) = self.connections.remove(&connection) else { return };
                 self.sentinels[of.sentinel].connections.remove(&(of.link, of.line));
-                self.tell(of.sentinel, Event::Lost { link: of.link, line: of.line, refused });
+                self.dispatch(of.sentinel, Event::Lost { link: of.link, line: of.line, refused });
             }
             WorldEvent::ToPeer { connection, bytes } => self.arrive(connection, &bytes),
             WorldEvent::ToSentinel { connection, bytes } => {
                 let Some(of) = self.connections.get(&connection) else { return };
                 let (reply, len) = reply::parse(&bytes).expect("it is well formed").expect("it is whole");
                 assert_eq!(len, bytes.len(), "one reply");
-                self.tell(of.sentinel, Event::Replied { link: of.link, line: of.line, reply: &reply });
+                self.dispatch(of.sentinel, Event::Replied { link: of.link, line: of.line, reply: &reply });
             }
             WorldEvent::Step => self.step(),
             WorldEvent::Wake { sentinel } => {
                 // Ignore a wake-up that an earlier one has superseded.
                 if self.sentinels[sentinel].wakes_ms.take_if(|at_ms| *at_ms == self.now_ms).is_some() {
-                    self.tell(sentinel, Event::Woken);
+                    self.dispatch(sentinel, Event::Woken);
                 }
             }
         }
@@ -389,13 +389,13 @@ impl World {
 
     // Sentinels
 
-    fn tell(&mut self, sentinel: usize, event: Event<'_>) {
-        if !self.sentinels[sentinel].runs {
+    fn dispatch(&mut self, sentinel: usize, event: Event<'_>) {
+        if !self.sentinels[sentinel].is_running {
             return;
         }
         let now_ms = self.clock(sentinel);
         self.sentinels[sentinel].machine.handle(event, now_ms);
-        self.after(sentinel);
+        self.run_actions(sentinel);
     }
 
     fn command(&mut self, sentinel: usize, args: &Args<'_>) -> Vec<u8> {
@@ -406,8 +406,8 @@ impl World {
         let is_saved = self.sentinels[sentinel].save();
         let machine = &self.sentinels[sentinel].machine;
         let result =
-            answered.and_then(|answered| machine.answer(answered, is_saved, &mut Writer::new(&mut out, Proto::Resp2)));
-        self.after(sentinel);
+            answered.and_then(|answered| machine.finish_reply(answered, is_saved, &mut Writer::new(&mut out, Proto::Resp2)));
+        self.run_actions(sentinel);
         match result {
             Ok(()) => out.to_vec(),
             Err(error) => format!("-{error}\r\n").into_bytes(),
@@ -415,7 +415,7 @@ impl World {
     }
 
     /// Carries out a Sentinel's pending actions, and checks the invariants on its state.
-    fn after(&mut self, number: usize) {
+    fn run_actions(&mut self, number: usize) {
         let watcher = &mut self.sentinels[number];
         watcher.save();
         let leads = watcher.machine.groups[GROUP].failover.stage.is_some();
@@ -473,8 +473,8 @@ impl World {
             return; // no answer
         }
         let runs = match to {
-            Host::Node(number) => self.nodes.get(number).is_some_and(|node| node.runs),
-            Host::Sentinel(number) => self.sentinels.get(number).is_some_and(|watcher| watcher.runs),
+            Host::Node(number) => self.nodes.get(number).is_some_and(|node| node.is_running),
+            Host::Sentinel(number) => self.sentinels.get(number).is_some_and(|watcher| watcher.is_running),
         };
         if runs {
             let at_ms = self.now_ms + self.delay();
@@ -492,7 +492,7 @@ impl World {
         assert!(matches!(parsed, Ok(Parsed::Command { consumed }) if consumed == bytes.len()), "one whole command");
         let args = parser.args(bytes);
         match connection.to {
-            Host::Sentinel(number) if !self.sentinels[number].runs => self.fail(id, false),
+            Host::Sentinel(number) if !self.sentinels[number].is_running => self.fail(id, false),
             Host::Sentinel(number) => {
                 let reply = match args.get(0) {
                     b"PING" => b"+PONG\r\n".to_vec(),
@@ -512,14 +512,14 @@ impl World {
 
     fn arrive_at_node(&mut self, number: usize, id: ConnectionId, words: &[&str]) {
         let node = &mut self.nodes[number];
-        if !node.runs || self.closed.contains(&id) {
+        if !node.is_running || self.closed.contains(&id) {
             return;
         }
         if node.holds_writes(self.now_ms) && words[0] == "PUBLISH" || node.held.iter().any(|(of, _)| *of == id) {
             return node.held.push((id, words.iter().map(|word| (*word).to_owned()).collect()));
         }
         let own = self.nodes[number].address.clone();
-        let follows = |node: &&Node| node.runs && node.is_linked() && node.primary.as_ref() == Some(&own);
+        let follows = |node: &&Node| node.is_running && node.is_linked() && node.primary.as_ref() == Some(&own);
         let replicas: Vec<Address> = self.nodes.iter().filter(follows).map(|node| node.address.clone()).collect();
         let outcome = self.nodes[number].execute(id, words, &replicas, self.now_ms);
         self.transmit(id, false, outcome.reply.into_bytes());
@@ -552,7 +552,7 @@ impl World {
             }
         }
         if self.clients_write {
-            let client = self.dice.below(self.clients.len());
+            let client = self.rng.below(self.clients.len());
             self.write(client);
         }
         self.schedule(self.now_ms + STEP_MS, WorldEvent::Step);
@@ -562,11 +562,11 @@ impl World {
     /// Sentinel for the primary again.
     fn write(&mut self, client: usize) {
         let watcher = &self.sentinels[client];
-        let named = &watcher.machine.groups[GROUP].current().address;
-        let named = || self.nodes.iter().position(|node| watcher.runs && node.address == *named);
+        let named = &watcher.machine.groups[GROUP].current_primary().address;
+        let named = || self.nodes.iter().position(|node| watcher.is_running && node.address == *named);
         let Some(number) = self.clients[client].or_else(named) else { return };
         let node = &mut self.nodes[number];
-        let (waits, accepts) = (node.holds_writes(self.now_ms), node.runs && node.primary.is_none());
+        let (waits, accepts) = (node.holds_writes(self.now_ms), node.is_running && node.primary.is_none());
         self.clients[client] = (waits || accepts).then_some(number);
         if accepts && !waits {
             node.data.push(self.now_ms);
@@ -598,31 +598,31 @@ impl World {
     /// Asserts that all Sentinels with the same configuration epoch have the same primary.
     fn check_primary(&mut self, number: usize) {
         let group = &self.sentinels[number].machine.groups[GROUP];
-        let address = &group.current().address;
+        let address = &group.current_primary().address;
         let known = self.primaries.entry(group.config_epoch).or_insert_with(|| address.clone());
         assert!(known == address, "two primaries of epoch {}\n{}", group.config_epoch, self.describe());
     }
 
     /// Returns whether all connected Sentinels know all nodes, and agree on a running primary that the running nodes
     /// follow.
-    pub fn is_well(&self) -> bool {
-        let is_joined = |number: &usize| self.sentinels[*number].runs && !self.cut.contains(&Host::Sentinel(*number));
+    pub fn has_converged(&self) -> bool {
+        let is_joined = |number: &usize| self.sentinels[*number].is_running && !self.cut.contains(&Host::Sentinel(*number));
         let joined = || (0..self.sentinels.len()).filter(is_joined);
         let groups = || joined().map(|number| &self.sentinels[number].machine.groups[GROUP]);
-        let Some(primary) = groups().next().map(|group| group.current().address.clone()) else { return false };
-        groups().all(|group| group.current().address == primary && group.failover.stage.is_none())
+        let Some(primary) = groups().next().map(|group| group.current_primary().address.clone()) else { return false };
+        groups().all(|group| group.current_primary().address == primary && group.failover.stage.is_none())
             && groups().all(|group| group.replicas.len() + 1 == self.nodes.len())
             && self.primary().is_some()
-            && self.nodes.iter().filter(|node| node.runs).all(|node| match &node.primary {
+            && self.nodes.iter().filter(|node| node.is_running).all(|node| match &node.primary {
                 None => node.address == primary && !node.holds_writes(self.now_ms),
                 Some(of) => node.address != primary && *of == primary && node.is_linked(),
             })
     }
 
     /// Returns the largest number of pending requests on any link.
-    pub fn most_unanswered(&self) -> usize {
+    pub fn max_pending(&self) -> usize {
         let links = self.sentinels.iter().flat_map(|watcher| watcher.machine.links.values());
-        links.map(|link| link.asked.len()).max().unwrap_or(0)
+        links.map(|link| link.pending.len()).max().unwrap_or(0)
     }
 
     pub fn describe(&self) -> String {
@@ -631,14 +631,14 @@ impl World {
         for node in &self.nodes {
             let of = node.primary.as_ref().map(|primary| &primary.host);
             let (host, history) = (&node.address.host, node.history());
-            text += &format!("{host} runs {} follows {of:?} linked {} {history:?}\n", node.runs, node.is_linked());
+            text += &format!("{host} runs {} follows {of:?} linked {} {history:?}\n", node.is_running, node.is_linked());
         }
         for watcher in &self.sentinels {
             let group = &watcher.machine.groups[GROUP];
             text += &format!(
                 "{} primary {} config epoch {} epoch {} down {:?}/{:?} stage {:?} vote {:?}/{} sentinels {}\n",
                 &watcher.machine.identity.id[36..],
-                group.current().address.host,
+                group.current_primary().address.host,
                 group.config_epoch,
                 watcher.machine.epoch,
                 group.primary.down_since,

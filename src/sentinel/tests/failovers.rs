@@ -5,7 +5,7 @@ use super::*;
 const SECOND: LinkId = 2;
 
 /// A Sentinel with scripted nodes. Link `n` leads to the node at 10.0.0.`n + 1`.
-struct Bench {
+struct Fixture {
     sentinel: Sentinel,
     /// The INFO reply of each node. A node with an empty string never answers.
     infos: Vec<String>,
@@ -37,15 +37,15 @@ fn replica(id: &str, offset: u64) -> String {
     replica_of("10.0.0.1", id, offset) + "master_link_status:up\r\n"
 }
 
-impl Bench {
-    fn new(infos: &[&str], more: &[&str]) -> Bench {
+impl Fixture {
+    fn new(infos: &[&str], more: &[&str]) -> Fixture {
         let mut lines: Vec<String> =
             (2..=infos.len()).map(|n| format!("known-replica group 10.0.0.{n} 6379")).collect();
         lines.extend(["down-after-milliseconds group 1000", "announce-ip 10.0.1.9"].map(str::to_owned));
         let lines: Vec<&str> = lines.iter().map(String::as_str).chain(more.iter().copied()).collect();
         let infos = infos.iter().map(|info| (*info).to_owned()).collect();
         let sentinel = watching(&lines);
-        let mut bench = Bench { sentinel, infos, errors: vec![], sent: vec![], unanswered: vec![], now_ms: 0 };
+        let mut bench = Fixture { sentinel, infos, errors: vec![], sent: vec![], unanswered: vec![], now_ms: 0 };
         for link in 0..bench.infos.len() as LinkId {
             bench.sentinel.handle(connected(link, Line::Commands), 0);
         }
@@ -116,7 +116,7 @@ impl Bench {
     }
 
     /// Returns the state-changing commands that were sent to a node.
-    fn orders(&self, to: LinkId) -> Vec<&str> {
+    fn role_commands(&self, to: LinkId) -> Vec<&str> {
         let is_order = |line: &&str| ["FAILOVER", "SLAVEOF", "PAUSE"].iter().any(|word| line.contains(word));
         self.sent.iter().filter(|(link, _)| *link == to).map(|(_, line)| line.as_str()).filter(is_order).collect()
     }
@@ -141,7 +141,7 @@ fn the_node_with_most_of_the_primary_s_history_is_chosen() {
         (first(replica("a", 200)) + "master_sync_in_progress:1\r\n", SECOND),
     ];
     for (info, chosen) in cases {
-        let mut bench = Bench::new(&[&primary("a", 10), &info, &replica("a", 100)], &[]);
+        let mut bench = Fixture::new(&[&primary("a", 10), &info, &replica("a", 100)], &[]);
         bench.lose_primary();
         bench.pass(2000);
         assert_eq!(bench.chosen(), Some(chosen), "{info}");
@@ -151,7 +151,7 @@ fn the_node_with_most_of_the_primary_s_history_is_chosen() {
 #[test]
 fn a_node_keeps_priority_0_when_it_reports_the_primary_role() {
     let never = replica("a", 200) + "slave_priority:0\r\n";
-    let mut bench = Bench::new(&[&primary("a", 10), &never, &replica("a", 100)], &[]);
+    let mut bench = Fixture::new(&[&primary("a", 10), &never, &replica("a", 100)], &[]);
     bench.infos[1] = promoted(200, 200);
     bench.lose_primary();
     bench.pass(2000);
@@ -160,7 +160,7 @@ fn a_node_keeps_priority_0_when_it_reports_the_primary_role() {
 
 #[test]
 fn a_slow_report_is_waited_for() {
-    let mut bench = Bench::new(&[&primary("a", 10), &replica("a", 10), &replica("a", 100)], &[]);
+    let mut bench = Fixture::new(&[&primary("a", 10), &replica("a", 10), &replica("a", 100)], &[]);
     bench.lose_primary();
     bench.pass(900);
     bench.infos[1].clear();
@@ -172,17 +172,17 @@ fn a_slow_report_is_waited_for() {
 
 #[test]
 fn another_replica_is_chosen_at_once_when_the_first_dies_before_its_promotion() {
-    let mut bench = Bench::new(&[&primary("a", 10), &replica("a", 200), &replica("a", 100)], &[]);
+    let mut bench = Fixture::new(&[&primary("a", 10), &replica("a", 200), &replica("a", 100)], &[]);
     bench.lose_primary();
     bench.pass(1500);
     bench.infos[1].clear();
     bench.pass(3000);
-    assert_eq!(bench.orders(SECOND), ["SLAVEOF NO ONE"]);
+    assert_eq!(bench.role_commands(SECOND), ["SLAVEOF NO ONE"]);
 }
 
 #[test]
-fn a_primary_that_stays_busy_is_told_to_end_its_script() {
-    let mut bench = Bench::new(&[&primary("a", 10)], &[]);
+fn a_primary_that_stays_busy_is_sent_script_kill() {
+    let mut bench = Fixture::new(&[&primary("a", 10)], &[]);
     bench.errors.push(("PING", "BUSY Redis is busy running a script."));
     bench.pass(1500);
     assert!(bench.group().primary.down_since.is_some());
@@ -192,10 +192,10 @@ fn a_primary_that_stays_busy_is_told_to_end_its_script() {
 // Planned failovers
 
 /// Sets up a hand-over that the primary has accepted.
-fn delegated(replica_offset: u64) -> Bench {
-    let mut bench = Bench::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
+fn delegated(replica_offset: u64) -> Fixture {
+    let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
     bench.fail_over("");
-    while bench.orders(PRIMARY).is_empty() {
+    while bench.role_commands(PRIMARY).is_empty() {
         assert!(bench.answer_one());
     }
     bench.infos[0] += "master_failover_state:waiting-for-sync\r\n";
@@ -204,10 +204,10 @@ fn delegated(replica_offset: u64) -> Bench {
 }
 
 #[test]
-fn a_hand_over_to_a_replica_that_stays_behind_is_called_off() {
+fn a_hand_over_to_a_lagging_replica_is_cancelled() {
     let mut bench = delegated(50);
     bench.pass(10_000);
-    assert_eq!(bench.orders(PRIMARY), ["FAILOVER TO 10.0.0.2 6379 TIMEOUT 20000", "FAILOVER ABORT"]);
+    assert_eq!(bench.role_commands(PRIMARY), ["FAILOVER TO 10.0.0.2 6379 TIMEOUT 20000", "FAILOVER ABORT"]);
     let failover = &bench.group().failover;
     assert_eq!((failover.stage, failover.attempted_ms, bench.chosen()), (None, None, None));
 }
@@ -226,13 +226,13 @@ fn a_hand_over_is_complete_when_the_old_primary_follows() {
 
 #[test]
 fn a_primary_that_refuses_failover_is_paused_and_fenced_before_the_promotion() {
-    let mut bench = Bench::new(&[&primary("a", 100), &replica("a", 50)], &[]);
+    let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", 50)], &[]);
     bench.errors.push(("FAILOVER", "ERR unknown command"));
     bench.fail_over("");
     bench.pass(1000);
-    assert_eq!(bench.orders(PRIMARY)[1..], ["CLIENT PAUSE 13000 WRITE"]);
+    assert_eq!(bench.role_commands(PRIMARY)[1..], ["CLIENT PAUSE 13000 WRITE"]);
     bench.infos[1] = replica("a", 100);
-    while bench.orders(PRIMARY).len() < 3 {
+    while bench.role_commands(PRIMARY).len() < 3 {
         bench.now_ms += 10;
         bench.sentinel.handle(Event::Woken, bench.now_ms);
         bench.answer_one();
@@ -240,21 +240,21 @@ fn a_primary_that_refuses_failover_is_paused_and_fenced_before_the_promotion() {
     // A write has slipped through, as it could after another client's CLIENT UNPAUSE.
     bench.infos[0] = replica_of("10.0.0.1", "a", 110);
     bench.pass(1000);
-    assert_eq!((&bench.orders(PRIMARY)[2..], bench.chosen()), (&["SLAVEOF 10.0.0.1 6379"][..], None));
+    assert_eq!((&bench.role_commands(PRIMARY)[2..], bench.chosen()), (&["SLAVEOF 10.0.0.1 6379"][..], None));
     bench.infos[1] = replica("a", 110);
     bench.pass(200);
     bench.infos[1] = promoted(110, 110);
     bench.pass(200);
     assert_eq!(bench.chosen(), Some(REPLICA));
-    assert_eq!(bench.orders(PRIMARY)[3..], ["SLAVEOF 10.0.0.2 6379", "CLIENT UNPAUSE"]);
+    assert_eq!(bench.role_commands(PRIMARY)[3..], ["SLAVEOF 10.0.0.2 6379", "CLIENT UNPAUSE"]);
 }
 
 /// Sets up a hand-over in which the primary accepts only the fence, and then reports `info`.
-fn fenced(replica_offset: u64, info: &str) -> Bench {
-    let mut bench = Bench::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
+fn fenced(replica_offset: u64, info: &str) -> Fixture {
+    let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
     bench.errors.extend([("FAILOVER", "NOPERM"), ("CLIENT PAUSE", "NOPERM")]);
     bench.fail_over("");
-    while !bench.orders(PRIMARY).contains(&"SLAVEOF 10.0.0.1 6379") {
+    while !bench.role_commands(PRIMARY).contains(&"SLAVEOF 10.0.0.1 6379") {
         assert!(bench.answer_one());
     }
     bench.infos[0] = replica_of("10.0.0.1", "a", 100) + info;
@@ -285,7 +285,7 @@ fn a_fence_is_lifted_also_in_tilt_mode_and_by_reset() {
 fn only_a_forced_failover_promotes_a_replica_that_is_behind() {
     for (option, chosen) in [("", None), ("COORDINATED", None), ("FORCE", Some(REPLICA))] {
         for error in ["NOPERM", "ERR FAILOVER target replica is not online.", "ERR FAILOVER already in progress."] {
-            let mut bench = Bench::new(&[&primary("a", 100), &replica("a", 50)], &[]);
+            let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", 50)], &[]);
             bench.errors.push(("FAILOVER", error));
             bench.fail_over(option);
             bench.pass(11_000);
@@ -296,9 +296,9 @@ fn only_a_forced_failover_promotes_a_replica_that_is_behind() {
 }
 
 #[test]
-fn a_planned_failover_does_without_a_primary_that_is_gone() {
+fn a_planned_failover_proceeds_without_a_dead_primary() {
     for (option, chosen) in [("", Some(REPLICA)), ("COORDINATED", None)] {
-        let mut bench = Bench::new(&[&primary("a", 100), &replica("a", 50)], &[]);
+        let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", 50)], &[]);
         bench.lose_primary();
         bench.sentinel.handle(Event::Lost { link: PRIMARY, line: Line::Commands, refused: true }, bench.now_ms);
         bench.fail_over(option);
@@ -308,13 +308,13 @@ fn a_planned_failover_does_without_a_primary_that_is_gone() {
 }
 
 #[test]
-fn the_primary_is_told_of_its_replica_by_the_name_that_it_knows() {
+fn failover_names_the_replica_as_the_primary_lists_it() {
     let mut sentinel = with_replica(&[]);
     command(&mut sentinel, "SENTINEL FAILOVER group", 2, Disk::Works);
     answer(&mut sentinel, REPLICA, "role:slave\r\nmaster_link_status:up\r\n", 2);
     let reply = Reply::Bulk("role:master\r\nslave0:ip=10.0.0.2,port=6379\r\n".into());
     while !sentinel.groups["group"].failover.is_handing_over() {
-        assert!(!sentinel.links[&PRIMARY].asked.is_empty());
+        assert!(!sentinel.links[&PRIMARY].pending.is_empty());
         sentinel.handle(Event::Replied { link: PRIMARY, line: Line::Commands, reply: &reply }, 2);
     }
     assert!(sent(&mut sentinel, PRIMARY).contains(&"FAILOVER TO 10.0.0.2 6379 TIMEOUT 20000".to_owned()));
@@ -326,7 +326,7 @@ fn only_a_coordinated_failover_needs_votes_and_others_take_an_epoch_of_their_own
         let mut sentinel = with_replica(&[&format!("myid {own}"), &format!("known-sentinel group 10.0.1.1 1 {other}")]);
         command(&mut sentinel, words, 2, Disk::Works);
         let failover = &sentinel.groups["group"].failover;
-        (failover.course.elected_ms > 0).then_some(failover.epoch)
+        (failover.timeline.elected_ms > 0).then_some(failover.epoch)
     };
     assert_eq!(alone(OWN_ID, OTHER_ID, "SENTINEL FAILOVER group COORDINATED"), None);
     // Both draw the same random numbers.
@@ -338,23 +338,23 @@ fn only_a_coordinated_failover_needs_votes_and_others_take_an_epoch_of_their_own
 #[test]
 fn a_hand_over_without_leader_and_target_is_aborted() {
     let stuck = replica_of("10.0.0.2", "a", 100) + "master_failover_state:failover-in-progress\r\n";
-    let mut bench = Bench::new(&[&stuck, "", &replica("a", 100)], &[]);
+    let mut bench = Fixture::new(&[&stuck, "", &replica("a", 100)], &[]);
     bench.pass(5500);
-    assert_eq!(bench.orders(PRIMARY), ["FAILOVER ABORT", "SLAVEOF NO ONE"]);
+    assert_eq!(bench.role_commands(PRIMARY), ["FAILOVER ABORT", "SLAVEOF NO ONE"]);
 }
 
 #[test]
 fn a_hand_over_that_its_leader_has_not_announced_is_adopted() {
     let demoted = replica_of("10.0.0.2", "b", 100) + "master_link_status:up\r\n";
     let preferred = replica("b", 100) + "slave_priority:1\r\n";
-    let mut bench = Bench::new(&[&demoted, &promoted(100, 100), &preferred], &[]);
+    let mut bench = Fixture::new(&[&demoted, &promoted(100, 100), &preferred], &[]);
     bench.pass(5500);
-    assert_eq!(bench.group().current().address.host, "10.0.0.2");
+    assert_eq!(bench.group().current_primary().address.host, "10.0.0.2");
 }
 
 #[test]
 fn a_new_primary_is_not_down_for_an_outage_before_its_promotion() {
-    let mut bench = Bench::new(&[&primary("a", 100), ""], &[]);
+    let mut bench = Fixture::new(&[&primary("a", 100), ""], &[]);
     bench.pass(3000);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.2,6379,1");
     command(&mut bench.sentinel, &hello, bench.now_ms, Disk::Works);
@@ -368,9 +368,9 @@ fn a_new_primary_is_not_down_for_an_outage_before_its_promotion() {
 
 const KEYS: &str = "# Keyspace\r\ndb0:keys=1\r\n";
 
-fn before_restart(more: &[&str]) -> Bench {
+fn before_restart(more: &[&str]) -> Fixture {
     let first = format!("run_id:{OWN_ID}\r\n{}{KEYS}", primary("a", 100));
-    Bench::new(&[&first, &(replica("a", 100) + KEYS), &(replica("a", 100) + KEYS)], more)
+    Fixture::new(&[&first, &(replica("a", 100) + KEYS), &(replica("a", 100) + KEYS)], more)
 }
 
 #[test]
@@ -390,7 +390,7 @@ fn only_a_primary_that_restarts_without_its_data_is_replaced() {
 fn a_refused_sync_makes_the_primary_down_also_if_its_restart_was_missed() {
     let refusing = replica_of("10.0.0.1", "a", 100)
         + "master_sync_refused:empty-primary\r\nmaster_link_down_since_seconds:3600\r\n";
-    let mut bench = Bench::new(&[&primary("new", 500), &replica("new", 500), &refusing], &[]);
+    let mut bench = Fixture::new(&[&primary("new", 500), &replica("new", 500), &refusing], &[]);
     bench.pass(500);
     assert_eq!(bench.chosen(), Some(SECOND));
 }
@@ -413,14 +413,14 @@ fn a_replica_that_has_copied_the_empty_primary_by_its_promotion_is_not_announced
     assert_eq!(bench.chosen(), Some(REPLICA));
     bench.infos[1] = primary("b", 0) + "master_replid2:new\r\nsecond_repl_offset:1\r\n# Keyspace\r\n";
     bench.pass(500);
-    assert_eq!((bench.group().config_epoch, bench.orders(SECOND)), (0, vec!["SLAVEOF NO ONE"]));
+    assert_eq!((bench.group().config_epoch, bench.role_commands(SECOND)), (0, vec!["SLAVEOF NO ONE"]));
 }
 
 #[test]
 fn a_node_with_data_is_not_told_to_follow_an_empty_primary() {
-    let mut bench = Bench::new(&[&(primary("new", 0) + "# Keyspace\r\n"), &(promoted(100, 100) + KEYS)], &[]);
+    let mut bench = Fixture::new(&[&(primary("new", 0) + "# Keyspace\r\n"), &(promoted(100, 100) + KEYS)], &[]);
     bench.pass(30_000);
-    assert!(bench.orders(REPLICA).is_empty());
+    assert!(bench.role_commands(REPLICA).is_empty());
 }
 
 #[test]
@@ -442,7 +442,7 @@ fn a_primary_that_loads_for_longer_than_its_reboot_period_is_replaced() {
 fn a_promotion_is_announced_between_two_connection_attempts_of_redis_sentinels() {
     for (server, is_delayed) in [("# Server\r\nredis_version:7.0.15\r\n", true), ("\r\nbasalt_version:1\r\n", false)] {
         let other = format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}");
-        let mut bench = Bench::new(&[&primary("a", 10), &replica("a", 10)], &[&other]);
+        let mut bench = Fixture::new(&[&primary("a", 10), &replica("a", 10)], &[&other]);
         bench.infos.push(server.to_owned());
         bench.sentinel.handle(connected(SECOND, Line::Commands), bench.now_ms);
         bench.lose_primary();
@@ -457,7 +457,7 @@ fn a_promotion_is_announced_between_two_connection_attempts_of_redis_sentinels()
 
 #[test]
 fn the_new_primary_is_announced_before_clients_of_the_old_one_are_disconnected() {
-    let mut bench = Bench::new(&[&primary("a", 10), &replica("a", 10)], &[]);
+    let mut bench = Fixture::new(&[&primary("a", 10), &replica("a", 10)], &[]);
     bench.fail_over("FORCE");
     bench.pass(50);
     bench.infos[1] = promoted(10, 10);

@@ -34,7 +34,7 @@ fn command(sentinel: &mut Sentinel, command: &str, now_ms: u64, disk: Disk) -> S
         sentinel.command(&args.args(), now_ms, &mut Writer::new(&mut out, Proto::Resp2)).expect("a valid command");
     save(sentinel, disk);
     let is_saved = disk == Disk::Works;
-    sentinel.answer(answered, is_saved, &mut Writer::new(&mut out, Proto::Resp2)).expect("a reply");
+    sentinel.finish_reply(answered, is_saved, &mut Writer::new(&mut out, Proto::Resp2)).expect("a reply");
     String::from_utf8(out.to_vec()).expect("text")
 }
 
@@ -62,11 +62,11 @@ fn connected(link: LinkId, line: Line) -> Event<'static> {
 /// Answers all pending requests on a link. Returns the first word of each command sent to the node.
 fn answer(sentinel: &mut Sentinel, link: LinkId, info: &str, now_ms: u64) -> Vec<String> {
     let mut words = Vec::new();
-    for asked in sentinel.links[&link].asked.clone() {
+    for asked in sentinel.links[&link].pending.clone() {
         let reply = match asked {
-            Asked::Ping => Reply::Simple("PONG".to_owned()),
-            Asked::Info { .. } => Reply::Bulk(info.as_bytes().to_vec()),
-            Asked::Opinion { group, .. } => {
+            Pending::Ping => Reply::Simple("PONG".to_owned()),
+            Pending::Info { .. } => Reply::Bulk(info.as_bytes().to_vec()),
+            Pending::Opinion { group, .. } => {
                 let epoch = sentinel.groups[&group].failover.epoch as i64;
                 Reply::Array(vec![Reply::Int(1), Reply::Bulk(OWN_ID.into()), Reply::Int(epoch)])
             }
@@ -86,7 +86,7 @@ fn answer(sentinel: &mut Sentinel, link: LinkId, info: &str, now_ms: u64) -> Vec
 }
 
 #[test]
-fn a_connection_of_no_use_is_not_made_anew_at_once() {
+fn a_failing_connection_is_not_reopened_immediately() {
     let mut sentinel = watching(&[]);
     let lost = || Event::Lost { link: PRIMARY, line: Line::Commands, refused: false };
     opened(&mut sentinel, connected(PRIMARY, Line::Commands), 1);
@@ -102,7 +102,7 @@ fn a_connection_of_no_use_is_not_made_anew_at_once() {
 }
 
 #[test]
-fn who_may_not_subscribe_is_disconnected() {
+fn a_refused_subscribe_closes_the_connection() {
     let mut sentinel = watching(&[]);
     sentinel.handle(connected(PRIMARY, Line::Hellos), 1);
     sentinel.take_actions();
@@ -117,7 +117,7 @@ fn who_may_not_subscribe_is_disconnected() {
 }
 
 #[test]
-fn the_first_ping_is_called_as_the_node_calls_it() {
+fn the_first_ping_uses_the_renamed_command() {
     let mut sentinel = watching(&["rename-command group PING ALIVE"]);
     sentinel.handle(connected(PRIMARY, Line::Commands), 1);
     let actions = sentinel.take_actions();
@@ -127,7 +127,7 @@ fn the_first_ping_is_called_as_the_node_calls_it() {
 
 /// All Sentinels notice a misconfigured node at about the same time, so it may be fixed before this one's turn.
 #[test]
-fn a_second_look_comes_before_a_node_is_put_right() {
+fn a_node_is_checked_again_before_it_is_reconfigured() {
     const PLACE: &str = "10.0.0.2:6379";
     for is_right_then in [false, true] {
         let mut sentinel = watching(&["known-replica group 10.0.0.2 6379"]);
@@ -138,7 +138,7 @@ fn a_second_look_comes_before_a_node_is_put_right() {
         for now_ms in (100..20_000).step_by(100) {
             sentinel.handle(Event::Woken, now_ms);
             answer(&mut sentinel, PRIMARY, "role:master\r\n", now_ms);
-            let is_found = sentinel.groups["group"].replicas[PLACE].put_right_ms.is_some();
+            let is_found = sentinel.groups["group"].replicas[PLACE].recheck_ms.is_some();
             let info = match is_found && is_right_then {
                 true => "role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6379\r\n",
                 false => "role:master\r\n",
@@ -165,7 +165,7 @@ fn a_vote_that_cannot_be_saved_is_not_given() {
 }
 
 #[test]
-fn who_cannot_save_its_vote_does_not_stand_for_election() {
+fn a_sentinel_that_cannot_save_its_vote_does_not_stand_for_election() {
     let (id, other) = (format!("myid {OWN_ID}"), format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}"));
     let mut sentinel = watching(&[&id, "down-after-milliseconds group 100", &other]);
     sentinel.handle(connected(1, Line::Commands), 1);
@@ -214,7 +214,7 @@ fn groups_that_fail_together_are_led_together() {
     }
     sentinel.take_actions();
     answer(&mut sentinel, SENTINEL, "", now_ms);
-    let led = sentinel.groups.values().filter(|group| group.failover.course.elected_ms > 0).count();
+    let led = sentinel.groups.values().filter(|group| group.failover.timeline.elected_ms > 0).count();
     assert_eq!(led, 2);
 }
 
@@ -228,7 +228,7 @@ fn assert_links_are_used(sentinel: &mut Sentinel) {
 }
 
 #[test]
-fn an_old_primary_that_was_known_as_a_replica_too_is_there_once() {
+fn an_old_primary_also_known_as_a_replica_is_listed_once() {
     let mut sentinel = watching(&["known-replica group 10.0.0.1 6379", "known-replica group 10.0.0.2 6379"]);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.2,6379,1");
     command(&mut sentinel, &hello, 1, Disk::Works);
@@ -237,7 +237,7 @@ fn an_old_primary_that_was_known_as_a_replica_too_is_there_once() {
 }
 
 #[test]
-fn a_node_with_two_addresses_is_one() {
+fn a_node_with_two_addresses_is_listed_once() {
     let places = ["10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"];
     let lines = places.map(|place| format!("known-replica group {place} 6379"));
     let mut sentinel = watching(&lines.each_ref().map(String::as_str));
@@ -309,7 +309,7 @@ fn with_replica(more: &[&str]) -> Sentinel {
 }
 
 #[test]
-fn a_process_that_is_back_within_its_time_is_not_down() {
+fn a_process_that_returns_within_refused_after_is_not_down() {
     let mut sentinel = watching(&["refused-after-milliseconds group 1000"]);
     for now_ms in 1..2000 {
         sentinel.handle(Event::Woken, now_ms);
@@ -334,7 +334,7 @@ fn a_sentinel_that_is_far_ahead_is_caught_up_with() {
 }
 
 #[test]
-fn nobody_else_votes_from_the_own_address() {
+fn another_id_at_the_own_address_is_removed() {
     let mut sentinel =
         watching(&[&format!("myid {OWN_ID}"), &format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OWN_ID},0,group,10.0.0.1,6379,0");
@@ -344,7 +344,7 @@ fn nobody_else_votes_from_the_own_address() {
 }
 
 #[test]
-fn a_vote_for_what_is_no_id_is_ignored() {
+fn a_vote_for_an_invalid_id_is_ignored() {
     let mut sentinel = watching(&[&format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
     let reply = Reply::Array(vec![Reply::Int(1), Reply::Bulk("a\n+switch-master".into()), Reply::Int(1)]);
     sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, &reply));
@@ -391,7 +391,7 @@ fn damaged_epochs_and_ids_are_refused() {
 }
 
 #[test]
-fn nobody_is_down_after_the_clock_has_jumped() {
+fn no_instance_is_down_after_a_clock_jump() {
     let mut sentinel = watching(&[]);
     sentinel.handle(Event::Woken, 60_000);
     let info = sentinel.info();
@@ -399,7 +399,7 @@ fn nobody_is_down_after_the_clock_has_jumped() {
 }
 
 #[test]
-fn what_is_saved_loads_after_host_names_were_switched_off() {
+fn saved_state_loads_after_host_names_were_switched_off() {
     let mut sentinel = watching(&["resolve-hostnames yes", "monitor other cache-1 6379 1", &format!("myid {OWN_ID}")]);
     command(&mut sentinel, "SENTINEL CONFIG SET resolve-hostnames no", 1, Disk::Works);
     let words = |line: &String| line.split(' ').skip(1).map(str::to_owned).collect();
@@ -408,7 +408,7 @@ fn what_is_saved_loads_after_host_names_were_switched_off() {
 
 /// A second failover, not yet announced to this Sentinel, may have promoted the old primary again.
 #[test]
-fn an_old_primary_is_not_demoted_on_what_was_known_before_the_switch() {
+fn an_old_primary_is_not_demoted_on_reports_from_before_the_switch() {
     let mut sentinel = with_replica(&[]);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.2,6379,1");
     command(&mut sentinel, &hello, 1500, Disk::Works);
@@ -421,7 +421,7 @@ fn an_old_primary_is_not_demoted_on_what_was_known_before_the_switch() {
 }
 
 #[test]
-fn nobody_is_told_to_follow_a_primary_whose_connection_is_lost() {
+fn no_node_is_pointed_at_a_disconnected_primary() {
     let mut sentinel = with_replica(&[]);
     for now_ms in (100..20_000).step_by(100) {
         sentinel.handle(Event::Woken, now_ms);
@@ -470,7 +470,7 @@ fn with_inherited_address() -> Sentinel {
 }
 
 #[test]
-fn the_last_address_of_a_name_is_left_when_another_name_leads_there() {
+fn a_last_known_address_is_dropped_when_another_name_resolves_to_it() {
     let mut sentinel = with_inherited_address();
     sentinel.handle(Event::Lost { link: REPLICA, line: Line::Commands, refused: false }, 1);
     sentinel.handle(Event::Woken, 200);
@@ -495,12 +495,12 @@ fn two_replicas_at_one_address_are_looked_up_again() {
 }
 
 #[test]
-fn names_that_keep_one_address_are_looked_up_ever_more_rarely() {
+fn lookups_of_colliding_names_back_off() {
     let mut sentinel = with_inherited_address();
     let named = ["cache-2", "cache-3"].map(|name| Address::new(name, 6379));
     let looks_up = |_: &u32| {
         named.iter().for_each(|address| sentinel.names.learn(&address.host, [10, 0, 0, 2].into()));
-        sentinel.with_group("group", |sentinel, group| sentinel.doubt_shared_addresses(group, &named));
+        sentinel.with_group("group", |sentinel, group| sentinel.recheck_shared_addresses(group, &named));
         sentinel.names.is_unknown("cache-2")
     };
     assert_eq!((1..20).filter(looks_up).collect::<Vec<_>>(), [1, 2, 4, 8, 16]);

@@ -27,13 +27,13 @@ use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::call::Call;
 use crate::shard::key_changes::Author;
-use crate::shard::limits::{FORGOTTEN_AT_ONCE, FORGOTTEN_IN_BACKGROUND, OUTPUT_PAUSE_BYTES};
+use crate::shard::limits::{TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND, OUTPUT_PAUSE_BYTES};
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::tracking::{
     self, Messages, Place, Prefixes, Reader, Readers, Reason, Redirect, RouteCache, Settings, Table, Text, Texts,
     Tracker, Value,
 };
-use crate::types::dice::Dice;
+use crate::types::rng::Rng;
 
 /// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &str = "__redis__:invalidate";
@@ -59,13 +59,13 @@ pub struct Caching {
     /// Invalidations for clients of this shard that were running a command, or are gone.
     deferred: Messages,
     /// Number of `deferred` entries known not to be for the client whose command is running.
-    passed_over: usize,
+    deferred_checked: usize,
     /// Number of flushes started on this shard.
     flushes_begun: u64,
     /// Incomplete flushes, each with the number of shards that have finished it.
     flushes: Vec<(FlushId, usize)>,
     /// Picks the keys to evict from a full tracking table.
-    dice: Dice,
+    rng: Rng,
 }
 
 impl Caching {
@@ -80,10 +80,10 @@ impl Caching {
             outgoing: Vec::new(),
             has_outgoing: false,
             deferred: Messages::default(),
-            passed_over: 0,
+            deferred_checked: 0,
             flushes_begun: 0,
             flushes: Vec::new(),
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
         }
     }
 
@@ -97,7 +97,7 @@ impl Caching {
     }
 
     fn queue(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
-        self.outgoing[to.core].add(to.socket, reason, place, text);
+        self.outgoing[to.shard].add(to.socket, reason, place, text);
         self.has_outgoing = true;
     }
 
@@ -131,10 +131,10 @@ impl Shard {
         let mut others: Vec<Vec<Box<[u8]>>> = Vec::new();
         let found = keys::for_each_key(command, args, |index| {
             let key = args.get(index);
-            match slots.core_of_key(key) {
+            match slots.shard_of_key(key) {
                 owner if owner == own => table.remember(key, reader),
                 owner => {
-                    others.resize_with(slots.cores(), Vec::new);
+                    others.resize_with(slots.shard_count(), Vec::new);
                     others[owner].push(key.into());
                 }
             }
@@ -146,12 +146,12 @@ impl Shard {
             self.remember_borrowed_reads(call.database, &keys, reader);
             self.notify(io, owner, Notice::KeysRead { keys, reader });
         }
-        self.keep_table();
+        self.on_table_grown();
     }
 
     pub(in crate::shard) fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
         keys.iter().for_each(|key| self.caching.table.remember(key, reader));
-        self.keep_table();
+        self.on_table_grown();
     }
 
     pub(in crate::shard) fn add_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
@@ -165,11 +165,11 @@ impl Shard {
     }
 
     /// Turns on change recording and enforces the size limit after the tracking table has grown.
-    fn keep_table(&mut self) {
+    fn on_table_grown(&mut self) {
         if !self.data.keyspace.changes.is_recording() {
             self.set_gates();
         }
-        self.bound_table(FORGOTTEN_AT_ONCE);
+        self.enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
     }
 
     /// Invalidates a changed key of this shard. `own` is where the author's invalidation goes, if it has read the key.
@@ -186,11 +186,11 @@ impl Shard {
         own: Place,
         cause: Cause,
     ) {
-        let author = author.map(|(core, socket)| Tracker { core, socket });
+        let author = author.map(|(core, socket)| Tracker { shard: core, socket });
         if !self.caching.prefixes.is_empty() {
             // As in Redis, an expiry has no author for BCAST, but has one for the readers below.
             let author = if cause == Cause::Command { author } else { None };
-            self.caching.prefixes.note(key, author, cause == Cause::Eviction);
+            self.caching.prefixes.record_change(key, author, cause == Cause::Eviction);
         }
         let Some(readers) = readers else { return };
         let mut text = self.caching.texts.keys(std::iter::once(key));
@@ -211,7 +211,7 @@ impl Shard {
             Some(_) => return,
             None => (to, reason, place),
         };
-        if to.core != self.id {
+        if to.shard != self.id {
             return self.caching.queue(to, reason, place, text);
         }
         if !self.deliver_to(to.socket, reason, place, text.value()) {
@@ -220,7 +220,7 @@ impl Shard {
     }
 
     /// Evicts up to `most` random keys until the table is within its limit. Their readers receive invalidations.
-    fn bound_table(&mut self, most: usize) {
+    fn enforce_table_limit(&mut self, most: usize) {
         let limit = self.config.tracking_table_max_keys;
         if limit == 0 {
             return;
@@ -233,7 +233,7 @@ impl Shard {
             if caching.table.keys() <= limit {
                 return;
             }
-            if let Some((key, readers)) = caching.table.take_any(caching.dice.roll()) {
+            if let Some((key, readers)) = caching.table.take_random(caching.rng.next_u64()) {
                 let text = caching.texts.keys(std::iter::once(&*key));
                 readers.for_each(|reader| {
                     self.send_invalidation(reader.tracker(), Reason::Read, Place::After(reader.sequence), &text);
@@ -244,14 +244,14 @@ impl Shard {
 
     /// Shrinks the table gradually after its limit was lowered, and stops change recording once it is empty. Runs ten
     /// times per second.
-    pub(in crate::shard) fn tend_tracking(&mut self) {
+    pub(in crate::shard) fn maintain_tracking_table(&mut self) {
         if self.caching.table.is_empty() {
             if self.data.keyspace.changes.is_recording() {
                 self.set_gates();
             }
             return;
         }
-        self.bound_table(FORGOTTEN_IN_BACKGROUND);
+        self.enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
     }
 
     /// Allocates the id of a flush that this shard is about to coordinate.
@@ -262,7 +262,7 @@ impl Shard {
 
     /// Clears the tracking table and announces that this shard has completed its part of a flush. Earlier replies have
     /// already been posted, so the notice reaches each shard after them.
-    pub(in crate::shard) fn tell_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
+    pub(in crate::shard) fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
         self.caching.table.clear();
         self.notify_all(io, || Notice::Flushed(flush));
     }
@@ -279,7 +279,7 @@ impl Shard {
             flushes.len() - 1
         });
         flushes[at].1 += 1;
-        if flushes[at].1 < self.slots.cores() {
+        if flushes[at].1 < self.slots.shard_count() {
             return;
         }
         flushes.swap_remove(at);
@@ -290,7 +290,7 @@ impl Shard {
         let sockets: Vec<SocketId> = tracks.map(|connection| connection.client.socket).collect();
         for socket in sockets {
             self.with_connection(socket, |shard, connection| {
-                shard.tell_changed(&mut connection.client, Place::Last, Value::Anything)
+                shard.invalidate_or_redirect(&mut connection.client, Place::Last, Value::Anything)
             });
         }
     }
@@ -307,18 +307,18 @@ impl Shard {
         if client.output.muted {
             return; // the output is about to be truncated, which would drop the message
         }
-        let mine = self.caching.deferred.take_of(client.socket, self.caching.passed_over);
-        self.caching.passed_over = self.caching.deferred.len();
+        let mine = self.caching.deferred.take_for(client.socket, self.caching.deferred_checked);
+        self.caching.deferred_checked = self.caching.deferred.len();
         for (notice, value) in mine.iter().flat_map(Messages::iter) {
-            self.tell_for(client, notice.reason, notice.place, value);
+            self.deliver_if_interested(client, notice.reason, notice.place, value);
         }
     }
 
     /// Finishes a command whose reply was delayed: appends the pushes held meanwhile, and clears CLIENT CACHING.
     #[cold]
-    pub(super) fn after_work(&mut self, client: &mut Client, reason: PauseReason) {
+    pub(super) fn after_delayed_reply(&mut self, client: &mut Client, reason: PauseReason) {
         if let Some(held) = client.output.held.take() {
-            self.clients.ready_output(client);
+            self.clients.ensure_output_buffer(client);
             client.output.ready.append(&held);
         }
         client.output.replies.skip_sequence();
@@ -335,12 +335,12 @@ impl Shard {
             && !id.is_some_and(|id| self.commands.full_name(id).starts_with("client"))
         {
             settings.caching = false;
-            client.tracks = settings.remembers();
+            client.tracks = settings.tracks_reads();
         }
     }
 
     /// Posts and delivers the invalidations that are pending at the end of the tick.
-    pub(super) fn tell_changes(&mut self, io: &mut ShardIo) {
+    pub(super) fn flush_invalidations(&mut self, io: &mut ShardIo) {
         self.post_invalidations(io);
         self.receive_invalidations(io);
     }
@@ -349,7 +349,7 @@ impl Shard {
     /// shard.
     #[inline]
     pub(in crate::shard) fn post_invalidations(&mut self, io: &mut ShardIo) {
-        if self.caching.has_outgoing | !self.caching.prefixes.is_quiet() {
+        if self.caching.has_outgoing | !self.caching.prefixes.has_no_changes() {
             self.fill_inboxes(io);
         }
     }
@@ -358,12 +358,12 @@ impl Shard {
     fn fill_inboxes(&mut self, io: &mut ShardIo) {
         let (mut prefixes, mut texts) =
             (std::mem::take(&mut self.caching.prefixes), std::mem::take(&mut self.caching.texts));
-        prefixes.tell(&mut texts, |to, text| self.send_invalidation(to, Reason::Broadcast, Place::Last, text));
+        prefixes.drain_changes(&mut texts, |to, text| self.send_invalidation(to, Reason::Broadcast, Place::Last, text));
         (self.caching.prefixes, self.caching.texts) = (prefixes, texts);
         self.caching.has_outgoing = false;
         for (core, outgoing) in self.caching.outgoing.iter_mut().enumerate() {
             if !outgoing.is_empty() && self.shared.of(core).inbox.put(std::mem::take(outgoing)) {
-                io.post(core, Message::Changed);
+                io.post(core, Message::InvalidationsPending);
             }
         }
     }
@@ -382,13 +382,13 @@ impl Shard {
         let inbox = &self.shared.of(self.id).inbox;
         let arrived = if inbox.is_filled() { inbox.take() } else { Vec::new() };
         let deferred = std::mem::take(&mut self.caching.deferred);
-        self.caching.passed_over = 0;
+        self.caching.deferred_checked = 0;
         for (notice, value) in std::iter::once(&deferred).chain(&arrived).flat_map(Messages::iter) {
             let tracking::Notice { socket, reason, place, .. } = *notice;
             if !self.deliver_to(socket, reason, place, value)
                 && let Reason::Redirected(origin) = reason
             {
-                self.notify(io, origin.core, Notice::RedirectLost(origin.socket));
+                self.notify(io, origin.shard, Notice::RedirectLost(origin.socket));
             }
         }
     }
@@ -402,7 +402,7 @@ impl Shard {
         let delivered = self.with_connection(socket, |shard, connection| {
             let listens = !connection.client.paused_by.has(PauseReason::ENDING);
             if listens {
-                shard.tell_for(&mut connection.client, reason, place, value);
+                shard.deliver_if_interested(&mut connection.client, reason, place, value);
             }
             listens
         });
@@ -410,20 +410,20 @@ impl Shard {
     }
 
     /// Delivers an invalidation if the client is a redirection target or still tracks in the matching mode.
-    fn tell_for(&mut self, client: &mut Client, reason: Reason, place: Place, value: Value<'_>) {
+    fn deliver_if_interested(&mut self, client: &mut Client, reason: Reason, place: Place, value: Value<'_>) {
         if matches!(reason, Reason::Redirected(_)) {
-            self.push_change(client, place, value);
+            self.push_invalidation(client, place, value);
         } else if client.tracking.as_ref().is_some_and(|settings| settings.interest().wants(reason)) {
-            self.tell_changed(client, place, value);
+            self.invalidate_or_redirect(client, place, value);
         }
     }
 
     /// Sends an invalidation to a tracking client, or to its redirection target.
-    fn tell_changed(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
+    fn invalidate_or_redirect(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
         let Some(settings) = &client.tracking else { return };
         let Some(Redirect { target, .. }) = settings.redirect else {
             if client.session.proto == Proto::Resp3 {
-                self.push_change(client, place, value);
+                self.push_invalidation(client, place, value);
             }
             return;
         };
@@ -432,11 +432,11 @@ impl Shard {
             Value::Anything => Value::Text(null(client.session.proto)),
             Value::Text(_) | Value::Evicted(_) => value,
         };
-        let origin = Tracker { core: self.id, socket: client.socket };
+        let origin = Tracker { shard: self.id, socket: client.socket };
         let reason = Reason::Redirected(origin);
         match (target, value) {
-            (Some(target), _) if target == origin => self.push_change(client, place, value),
-            (Some(target), _) if target.core == self.id => {
+            (Some(target), _) if target == origin => self.push_invalidation(client, place, value),
+            (Some(target), _) if target.shard == self.id => {
                 if !self.deliver_to(target.socket, reason, Place::First, value) {
                     self.lose_redirect(client);
                 }
@@ -453,23 +453,23 @@ impl Shard {
     /// Invalidates everything for a client that missed invalidations while its output was full. Its commands were
     /// paused too.
     #[cold]
-    pub(super) fn tell_missed(&mut self, client: &mut Client) {
-        client.output.missed_changes = false;
-        self.push_change(client, Place::Last, Value::Anything);
+    pub(super) fn send_missed_invalidations(&mut self, client: &mut Client) {
+        client.output.missed_invalidations = false;
+        self.push_invalidation(client, Place::Last, Value::Anything);
     }
 
     /// Writes an invalidation in the form that the client understands, if there is one.
-    fn push_change(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
-        if client.output.missed_changes {
+    fn push_invalidation(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
+        if client.output.missed_invalidations {
             return;
         }
         if client.output_bytes() > OUTPUT_PAUSE_BYTES {
-            client.output.missed_changes = true;
-            return self.clients.touch(client);
+            client.output.missed_invalidations = true;
+            return self.clients.mark_for_flush(client);
         }
         let before = memory::thread_bytes();
         let ahead = match value {
-            Value::Evicted(text) => Some(Uncounted::ahead(client.output_bytes() + 2 * text.len())),
+            Value::Evicted(text) => Some(Uncounted::reserve(client.output_bytes() + 2 * text.len())),
             Value::Text(_) | Value::Anything => None,
         };
         let value = match value {
@@ -501,7 +501,7 @@ impl Shard {
         let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
         redirect.target = None;
         let id = redirect.id as i64;
-        self.shared.routes.set(Tracker { core: self.id, socket: client.socket }, None);
+        self.shared.routes.set(Tracker { shard: self.id, socket: client.socket }, None);
         if client.session.proto == Proto::Resp3 {
             self.push(client, Place::Last, |out| {
                 out.push(2);
@@ -523,21 +523,21 @@ impl Shard {
         let follows_work = client.paused_by.has(PauseReason::WORKING)
             && (place == Place::Last || place == Place::After(client.output.replies.next_sequence()));
         match (half_answered, place) {
-            (Some(block), _) => write(&mut block.later),
+            (Some(block), _) => write(&mut block.deferred_pushes),
             _ if follows_work => write(client.output.held.get_or_insert_default()),
             (None, Place::Last) => self.clients.write(client, write),
             (None, Place::After(sequence)) if client.output.replies.contains(sequence) => {
                 client.output.replies.insert_after(sequence, write);
             }
             (None, Place::First | Place::After(_)) => {
-                self.clients.ready_output(client);
+                self.clients.ensure_output_buffer(client);
                 write(&mut client.output.ready);
             }
         }
         let limits = &self.config.client_output_buffer_limit;
         let limit = if client.subscribed { limits.pubsub } else { limits.normal };
         client.output.overflowed = limit.hard_bytes > 0 && client.output_bytes() as u64 > limit.hard_bytes;
-        self.clients.touch(client);
+        self.clients.mark_for_flush(client);
     }
 }
 

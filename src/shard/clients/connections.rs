@@ -12,16 +12,16 @@ use crate::base::memory;
 use crate::commands::Error;
 use crate::commands::clients::ReplyMode;
 use crate::config::OutputLimit;
-use crate::net::{self, Ends, tls};
+use crate::net::{self, Endpoints, tls};
 use crate::resp::Out;
 use crate::runtime::{Event, SocketId};
 use crate::session::Session;
-use crate::session::client::{Client, Connection, Input, Kept, PauseReason};
+use crate::session::client::{Client, Connection, Input, HeldBackOn, PauseReason};
 use crate::shard::limits::{
     COALESCE_BYTES, COALESCE_MS, HANDSHAKE_TIMEOUT_MS, OUTBOX_BATCHES, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES,
     UNAUTHENTICATED_OUTPUT_BYTES,
 };
-use crate::shard::listeners::{self, LISTENER_CORE, LISTENER_IN_PROCESS, LISTENER_UNIX};
+use crate::shard::listeners::{self, LISTENER_SHARD, LISTENER_IN_PROCESS, LISTENER_UNIX};
 use crate::shard::{Arrival, Message, Shard, ShardIo};
 use crate::types::lazy_free;
 
@@ -57,7 +57,7 @@ impl Shard {
     // Accepting
 
     fn on_accepted(&mut self, io: &mut ShardIo, listener: u32, fd: OwnedFd) {
-        let ends = net::ends(&fd);
+        let ends = net::endpoints(&fd);
         let is_plain = !listeners::uses_tls(listener, &self.config);
         if self.shared.client_count() >= self.config.maxclients as usize {
             self.metrics.stats.counters.connections_rejected += 1;
@@ -78,7 +78,7 @@ impl Shard {
     /// Gives an accepted connection to a shard.
     pub(super) fn assign_to_shard(&mut self, io: &mut ShardIo, arrival: Arrival) {
         // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
-        let target = if arrival.listener == LISTENER_CORE { self.id } else { self.emptiest() };
+        let target = if arrival.listener == LISTENER_SHARD { self.id } else { self.shard_with_fewest_clients() };
         self.shared.add_client(target);
         if target == self.id {
             self.on_arrival(io, arrival);
@@ -88,7 +88,7 @@ impl Shard {
     }
 
     /// Returns whether protected mode refuses a connection.
-    pub(super) fn is_protected_from(&self, ends: &Ends) -> bool {
+    pub(super) fn is_protected_from(&self, ends: &Endpoints) -> bool {
         let open = |ip: IpAddr| !ip.to_canonical().is_loopback();
         self.config.protected_mode
             && self.access.users.default_user().takes_any_password()
@@ -96,7 +96,7 @@ impl Shard {
     }
 
     /// Returns the active shard with the fewest clients, preferring this one in a tie.
-    fn emptiest(&self) -> usize {
+    fn shard_with_fewest_clients(&self) -> usize {
         let count = |shard: usize| self.shared.of(shard).clients.load(Ordering::Relaxed);
         let (active, avoided) = (self.shared.active_shards(), self.shared.avoided.load(Ordering::Relaxed));
         (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != self.id)).unwrap_or(self.id)
@@ -110,7 +110,7 @@ impl Shard {
         let id = self.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
         let unix_path = (listener == LISTENER_UNIX).then(|| self.config.unixsocket.display().to_string());
         let client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.now_ms);
-        client.placement.pinned.set(matches!(listener, LISTENER_CORE | LISTENER_IN_PROCESS));
+        client.placement.pinned.set(matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         if listeners::uses_tls(listener, &self.config) {
             self.begin_handshake(io, socket);
@@ -147,12 +147,12 @@ impl Shard {
     ) {
         let fate = self.with_connection(socket, |shard, connection| {
             f(shard, io, connection);
-            if connection.client.session.modes.applies {
-                shard.clients.touch(&mut connection.client);
+            if connection.client.session.modes.from_primary {
+                shard.clients.mark_for_flush(&mut connection.client);
             }
-            shard.regulate(io, connection)
+            shard.regulate_input(io, connection)
         });
-        if fate == Some(Fate::Close) {
+        if fate == Some(Disposition::Close) {
             self.close(io, socket);
         }
     }
@@ -185,7 +185,7 @@ impl Shard {
 
     /// Decides what a client's socket receives next: nothing while the client is stalled, the rest of a large value
     /// directly into its buffer, or ordinary input.
-    fn regulate(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Fate {
+    fn regulate_input(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Disposition {
         let Connection { input, client } = connection;
         if client.paused_by.has(PauseReason::ENDING) {
             input.bytes.free();
@@ -194,25 +194,25 @@ impl Shard {
         // The backlog of a paused client does not count: one tick can receive more than the limit.
         // `STALLED_INPUT_BYTES` bounds it.
         let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
-        if held > self.config.client_query_buffer_limit as usize && !client.session.modes.applies {
+        if held > self.config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
             warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());
             self.metrics.stats.counters.query_buffer_limit_disconnections += 1;
-            return Fate::Close;
+            return Disposition::Close;
         }
         // Checked here as well as at the end of the tick, because one tick's input can produce any amount of output.
-        if client.output_bytes() > OUTPUT_PAUSE_BYTES && !client.session.modes.applies {
+        if client.output_bytes() > OUTPUT_PAUSE_BYTES && !client.session.modes.from_primary {
             client.paused_by.add(PauseReason::OUTPUT);
         }
         if client.paused_by.has(PauseReason::LEAVING) && !input.ended {
             io.stop_receiving(client.socket);
-            self.clients.touch(client);
-            return Fate::Keep;
+            self.clients.mark_for_flush(client);
+            return Disposition::Keep;
         }
         if input.ended {
             return self.finish_input(client);
         }
         if client.paused_by.has(PauseReason::MOVING) {
-            return Fate::Keep;
+            return Disposition::Keep;
         }
         let full = client.paused_by.any() && input.bytes.len() >= STALLED_INPUT_BYTES;
         let large = !client.paused_by.any() && input.parser.large().is_some_and(|large| !large.is_full());
@@ -220,7 +220,7 @@ impl Shard {
             io.stop_receiving(client.socket);
         }
         if io.is_receiving(client.socket) || full {
-            return Fate::Keep;
+            return Disposition::Keep;
         }
         match input.parser.large() {
             Some(large) if !client.paused_by.any() && !large.is_full() => {
@@ -230,35 +230,35 @@ impl Shard {
             }
             _ => io.start_receiving(client.socket),
         }
-        Fate::Keep
+        Disposition::Keep
     }
 
     /// Ends a half-closed client once all its commands have been executed.
-    fn finish_input(&mut self, client: &mut Client) -> Fate {
+    fn finish_input(&mut self, client: &mut Client) -> Disposition {
         if client.paused_by.has(PauseReason::PAUSE)
             || client.paused_by.has(PauseReason::BLOCKED)
             || client.paused_by.has(PauseReason::LEAVING)
         {
             // As in Redis, a client that disconnects while paused or blocked gets no reply.
-            return Fate::Close;
+            return Disposition::Close;
         }
         if !client.paused_by.any() {
-            self.end(client);
+            self.end_client(client);
         }
-        Fate::Keep
+        Disposition::Keep
     }
 
     /// Resumes processing a client's input after a pause.
-    pub(super) fn go_on(&mut self, io: &mut ShardIo, socket: SocketId) {
+    pub(super) fn resume_input(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, &[]));
     }
 
     /// Removes one pause reason. If none remains, the client resumes in the next tick.
-    pub(in crate::shard) fn release(&mut self, client: &mut Client, reason: PauseReason) {
+    pub(in crate::shard) fn resume_client(&mut self, client: &mut Client, reason: PauseReason) {
         if client.paused_by.has(reason) {
             client.paused_by.remove(reason);
             if reason.has(PauseReason::WORKING) && (client.output.held.is_some() || client.tracking.is_some()) {
-                self.after_work(client, reason);
+                self.after_delayed_reply(client, reason);
             }
             if !client.paused_by.any() {
                 self.clients.schedule(client.socket);
@@ -280,7 +280,7 @@ impl Shard {
         client.output.sent_ms = now_ms;
         let needs_flush = client.paused_by.any() || client.output.over_soft_limit.is_some();
         if needs_flush {
-            self.clients.touch_socket(socket);
+            self.clients.mark_socket_for_flush(socket);
         }
     }
 
@@ -292,13 +292,13 @@ impl Shard {
         client.output.sending_bytes = 0;
         if !buffer.uncounted.is_empty() {
             // The reply queue has grown for the same reason, so shrink it too.
-            client.output.replies.shed();
+            client.output.replies.shrink();
         }
         client.traffic.sent_bytes += bytes as u64;
         client.traffic.active_ms = now_ms;
         let needs_flush = !client.output.ready.is_empty() || client.paused_by.any();
         if needs_flush {
-            self.clients.touch_socket(socket);
+            self.clients.mark_socket_for_flush(socket);
         }
         self.clients.recycle(buffer);
     }
@@ -319,18 +319,18 @@ impl Shard {
             self.free_in_background();
         }
         if self.data.snapshots.is_running() {
-            self.tend_snapshot(io);
+            self.check_snapshot_backlog(io);
         }
         if self.cluster.removal.is_running() {
             self.tend_removal(io);
         }
-        self.run_unlocked(io);
-        self.tell_own_expiries(io);
-        if self.has_late() {
-            self.tell_all_late();
+        self.run_granted(io);
+        self.send_own_expiries(io);
+        if self.has_deferred_pushes() {
+            self.flush_all_deferred_pushes();
         }
-        self.tell_changes(io);
-        self.go_on_after_full_outbox(io);
+        self.flush_invalidations(io);
+        self.resume_after_backpressure(io);
         self.send_pushed(io);
         // Nothing below writes data. A send can leave as soon as it is queued, because a full submission queue is
         // submitted at once.
@@ -339,24 +339,24 @@ impl Shard {
         for &socket in &to_flush {
             let fate = self.with_connection(socket, |shard, connection| {
                 connection.client.output.queued = false;
-                if connection.client.session.modes.applies {
-                    shard.tend_applying(io, connection);
-                    return Fate::Keep;
+                if connection.client.session.modes.from_primary {
+                    shard.report_apply_progress(io, connection);
+                    return Disposition::Keep;
                 }
                 shard.send(io, &mut connection.client)
             });
             match fate {
-                Some(Fate::Close) => self.close(io, socket),
-                Some(Fate::Leave) => self.finish_handover(io, socket),
-                Some(Fate::Keep) | None => {}
+                Some(Disposition::Close) => self.close(io, socket),
+                Some(Disposition::HandOver) => self.finish_handover(io, socket),
+                Some(Disposition::Keep) | None => {}
             }
         }
         self.clients.end_flush(to_flush);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
         self.post_batches(io);
-        if self.moves.is_on() {
-            self.tend_moves(io);
+        if self.moves.has_pending() {
+            self.advance_moves(io);
         }
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
@@ -368,28 +368,28 @@ impl Shard {
     /// Resumes the clients and batches that are scheduled for this tick.
     pub fn resume_waiting(&mut self, io: &mut ShardIo) {
         self.fairness.begin_tick(self.now_ms, self.has_heavy_work());
-        let looks_for_stream = self.rest_late_reads(io);
+        let looks_for_stream = self.suspend_stream_check(io);
         // A task may have ended a pause.
-        self.go_on_after_pause(io);
+        self.resume_after_pause(io);
         if self.batches.has_held_back() {
             self.run_held_back(io);
         }
         for socket in self.clients.take_runnable() {
             if let Some(connection) = self.clients.get_mut(socket) {
                 connection.client.paused_by.remove(PauseReason::TURN);
-                self.go_on(io, socket);
+                self.resume_input(io, socket);
             }
         }
-        self.expect_late_reads(looks_for_stream);
+        self.set_stream_check(looks_for_stream);
     }
 
-    fn go_on_after_full_outbox(&mut self, io: &mut ShardIo) {
-        if !self.clients.has_throttled() && !self.batches.has_held_back() && !self.gates.behind {
+    fn resume_after_backpressure(&mut self, io: &mut ShardIo) {
+        if !self.clients.has_throttled() && !self.batches.has_held_back() && !self.gates.log_backpressure {
             return;
         }
         if (0..self.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || self.is_bus_behind(io) {
             // No event signals that the outbox has drained, so poll.
-            io.look_again();
+            io.poll_soon();
             return;
         }
         if self.is_log_behind() {
@@ -397,30 +397,30 @@ impl Shard {
         }
         // Eviction schedules its own ticks.
         if self.batches.has_held_back() && (!self.gates.full || self.gates.paused) {
-            if self.may_answer_held_back(io) { io.tick_again() } else { io.look_again() }
+            if self.may_answer_held_back(io) { io.tick_again() } else { io.poll_soon() }
         }
         if self.gates.moving {
             return;
         }
         for socket in self.clients.take_throttled() {
             self.with_connection(socket, |shard, connection| {
-                shard.release(&mut connection.client, PauseReason::OUTBOX)
+                shard.resume_client(&mut connection.client, PauseReason::OUTBOX)
             });
         }
     }
 
     /// Submits a client's output and enforces its output limits.
-    fn send(&mut self, io: &mut ShardIo, client: &mut Client) -> Fate {
-        if client.leaving {
-            return Fate::Close;
+    fn send(&mut self, io: &mut ShardIo, client: &mut Client) -> Disposition {
+        if client.disconnected {
+            return Disposition::Close;
         }
-        if self.can_leave(io, client) {
-            return Fate::Leave;
+        if self.is_ready_for_handover(io, client) {
+            return Disposition::HandOver;
         }
         let pending = client.output_bytes();
         let working = client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty();
         if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working {
-            return Fate::Close;
+            return Disposition::Close;
         }
         let limits = &self.config.client_output_buffer_limit;
         let limit = if client.subscribed { limits.pubsub } else { limits.normal };
@@ -437,17 +437,17 @@ impl Shard {
                 client.address()
             );
             self.metrics.stats.counters.output_buffer_limit_disconnections += 1;
-            return Fate::Close;
+            return Disposition::Close;
         }
-        if client.output.missed_changes && pending < OUTPUT_PAUSE_BYTES / 2 {
-            self.tell_missed(client);
+        if client.output.missed_invalidations && pending < OUTPUT_PAUSE_BYTES / 2 {
+            self.send_missed_invalidations(client);
         }
         // Must follow the limit check: truncated output must not be sent.
-        let has_output = (!client.output.ready.is_empty() || client.output.unsaved.is_some())
+        let has_output = (!client.output.ready.is_empty() || client.output.awaiting_fsync.is_some())
             && !(client.session.modes.in_block && Shard::holds_tentative_reply(client));
         if has_output && (self.awaits_rest_of_pipeline(client) || self.fairness.gathers_replies(client)) {
-            self.clients.touch(client);
-            io.look_again();
+            self.clients.mark_for_flush(client);
+            io.poll_soon();
         } else if has_output
             && client.output.sending_bytes == 0
             && let Some(mut out) = self.take_output(client)
@@ -471,10 +471,10 @@ impl Shard {
         if pending > OUTPUT_PAUSE_BYTES {
             client.paused_by.add(PauseReason::OUTPUT);
         } else if pending < OUTPUT_PAUSE_BYTES / 2 {
-            self.release(client, PauseReason::OUTPUT);
+            self.resume_client(client, PauseReason::OUTPUT);
         }
-        if client.paused_by.has(PauseReason::OUTPUT) | (client.output.kept != Kept::Nowhere) {
-            self.regulate_others(io, client);
+        if client.paused_by.has(PauseReason::OUTPUT) | (client.output.held_back != HeldBackOn::Nowhere) {
+            self.regulate_remote_commands(io, client);
         }
         // Only these clients need the send's completion. The send may have started several ticks ago, with more output
         // queued since.
@@ -483,7 +483,7 @@ impl Shard {
         if client.output.sending_bytes > 0 && waits {
             io.await_sent(client.socket);
         }
-        Fate::Keep
+        Disposition::Keep
     }
 
     /// Returns whether ready replies should wait for those from other shards or from the next time slice: a second send
@@ -493,7 +493,7 @@ impl Shard {
     fn awaits_rest_of_pipeline(&self, client: &Client) -> bool {
         let output = &client.output;
         let is_more_coming =
-            if client.paused_by.any() { self.fairness.is_next(client.socket) } else { output.replies.await_data() };
+            if client.paused_by.any() { self.fairness.is_next(client.socket) } else { output.replies.awaits_key_command() };
         is_more_coming
             && output.ready.len() <= COALESCE_BYTES
             && output.pipeline_began_ms.is_some_and(|began| self.now_ms.abs_diff(began) < COALESCE_MS)
@@ -502,7 +502,7 @@ impl Shard {
     /// Takes the output that may be sent now.
     #[inline]
     fn take_output(&mut self, client: &mut Client) -> Option<Out> {
-        if self.gates.unsaved || client.output.unsaved.is_some() {
+        if self.gates.unsaved || client.output.awaiting_fsync.is_some() {
             return self.take_saved_output(client);
         }
         Some(std::mem::take(&mut client.output.ready))
@@ -512,9 +512,9 @@ impl Shard {
 
     /// Stops executing a client's commands and closes it once its replies are sent. Further input is read and dropped,
     /// because closing a socket with unread bytes would discard the last replies.
-    pub(in crate::shard) fn end(&mut self, client: &mut Client) {
+    pub(in crate::shard) fn end_client(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::ENDING);
-        self.clients.touch(client);
+        self.clients.mark_for_flush(client);
     }
 
     /// Replies with a protocol error and ends the client.
@@ -522,28 +522,28 @@ impl Shard {
         if client.session.reply_mode == ReplyMode::On {
             self.reply_error(client, error);
         }
-        self.end(client);
+        self.end_client(client);
     }
 
     /// Closes a connection at once or, if its MULTI block is running, when the block has finished.
     pub(in crate::shard) fn close(&mut self, io: &mut ShardIo, socket: SocketId) {
         match self.clients.get_mut(socket) {
             Some(connection) if connection.client.session.modes.in_block => {
-                connection.client.leaving = true;
+                connection.client.disconnected = true;
                 return;
             }
             Some(_) => {}
             None => return,
         }
         io.close(socket);
-        self.forget(io, socket);
+        self.remove_connection(io, socket);
     }
 
     /// Ends any of these clients whose peer hung up without an event. Before Linux 6.18.20, a multishot receive can
     /// miss an EOF that directly follows the last bytes, and nothing else would reveal it for a silent client.
     pub(in crate::shard) fn end_hung_up(&mut self, io: &mut ShardIo, sockets: &[SocketId]) {
         // Unprocessed completions may still hold some clients' last bytes.
-        if sockets.is_empty() || !io.has_told_all() {
+        if sockets.is_empty() || !io.has_delivered_all_events() {
             return;
         }
         let fds: Vec<RawFd> = sockets.iter().map(|socket| io.fd(*socket).unwrap_or(-1)).collect();
@@ -567,7 +567,7 @@ impl Shard {
         let mut unfinished = Vec::new();
         for Connection { input, client } in self.clients.sweep() {
             let silent_ms = now_ms.saturating_sub(client.traffic.active_ms);
-            let exempt = client.monitor || client.subscribed || client.paused_by.any() || client.session.modes.applies;
+            let exempt = client.monitor || client.subscribed || client.paused_by.any() || client.session.modes.from_primary;
             let stuck = client.output.sending_bytes > 0 && now_ms.saturating_sub(client.output.sent_ms) > timeout_ms;
             if timeout_ms > 0 && (stuck || (silent_ms > timeout_ms && !exempt)) {
                 idle.push(client.socket);
@@ -576,8 +576,8 @@ impl Shard {
             }
             if silent_ms > 1000 && client.output.sending_bytes == 0 {
                 silent.push(client.socket);
-                io.shed(client.socket);
-                client.output.replies.shed();
+                io.free_send_buffer(client.socket);
+                client.output.replies.shrink();
                 if input.bytes.is_empty() {
                     input.bytes.free();
                 }
@@ -587,7 +587,7 @@ impl Shard {
                 over_limit.push(client.socket);
             }
         }
-        over_limit.into_iter().for_each(|socket| self.clients.touch_socket(socket));
+        over_limit.into_iter().for_each(|socket| self.clients.mark_socket_for_flush(socket));
         for socket in idle {
             info!("Closing idle client");
             self.close(io, socket);
@@ -601,11 +601,11 @@ impl Shard {
 
 /// What happens to a client at the end of a tick.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Disposition {
     Keep,
     Close,
     /// Hand the connection over to the control executor.
-    Leave,
+    HandOver,
 }
 
 /// Returns whether `pending` bytes of output exceed the hard limit, or have exceeded the soft limit for too long.

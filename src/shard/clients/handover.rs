@@ -7,38 +7,38 @@ use crate::commands::replication::ReplicaCapabilities;
 use crate::commands::{Handler, Server};
 use crate::resp::Args;
 use crate::runtime::{REPLICATION, SocketId};
-use crate::session::client::{Client, Connection, Kept, PauseReason};
+use crate::session::client::{Client, Connection, HeldBackOn, PauseReason};
 use crate::shard::{Handover, Message, Shard, ShardIo};
 
 impl Shard {
     /// Starts the handover of a client that sent PSYNC or SYNC. Its earlier commands have all been answered, and this
     /// shard sends it no further replies.
     pub fn hand_over(&mut self, client: &mut Client, args: &Args<'_>, capabilities: ReplicaCapabilities) {
-        client.leaves = Some(Box::new((args.to_owned(), capabilities)));
+        client.replica_handover = Some(Box::new((args.to_owned(), capabilities)));
         client.paused_by.add(PauseReason::LEAVING);
-        self.clients.touch(client);
+        self.clients.mark_for_flush(client);
     }
 
     /// Returns whether a client awaiting handover has no I/O in flight.
-    pub(super) fn can_leave(&self, io: &mut ShardIo, client: &Client) -> bool {
-        client.leaves.is_some() && client.output_bytes() == 0 && !io.is_receiving(client.socket)
+    pub(super) fn is_ready_for_handover(&self, io: &mut ShardIo, client: &Client) -> bool {
+        client.replica_handover.is_some() && client.output_bytes() == 0 && !io.is_receiving(client.socket)
     }
 
     /// Passes a drained connection to the control executor.
     pub(super) fn finish_handover(&mut self, io: &mut ShardIo, socket: SocketId) {
-        let Some(connection) = self.forget(io, socket) else { return };
+        let Some(connection) = self.remove_connection(io, socket) else { return };
         let Connection { mut input, client } = *connection;
-        let (Some(leaves), Some(connection)) = (client.leaves, io.detach(socket)) else { return };
+        let (Some(leaves), Some(connection)) = (client.replica_handover, io.detach(socket)) else { return };
         let (request, capabilities) = *leaves;
         let handler = self.commands.lookup(&request.args()).map(|id| self.commands.get(id).handler);
         let handover = Handover {
             imports_slots: matches!(handler, Some(Handler::Server(Server::SlotMigration))),
             connection,
-            ends: client.about.ends,
+            ends: client.identity.ends,
             client_id: client.id,
-            name: client.about.name,
+            name: client.identity.name,
             user: client.session.user().map(|user| user.name().to_owned()),
-            connected_ms: client.about.connected_ms,
+            connected_ms: client.identity.connected_ms,
             capabilities,
             request,
             rest: std::mem::take(&mut input.bytes).to_vec(),
@@ -47,24 +47,24 @@ impl Shard {
     }
 
     /// Removes a connection and every reference to it on this shard.
-    pub(in crate::shard) fn forget(&mut self, io: &mut ShardIo, socket: SocketId) -> Option<Box<Connection>> {
+    pub(in crate::shard) fn remove_connection(&mut self, io: &mut ShardIo, socket: SocketId) -> Option<Box<Connection>> {
         let mut connection = self.clients.remove(socket)?;
         self.end_waiting(io, &mut connection.client);
         if let Some(number) = connection.client.block.transaction {
-            self.call_off(io, number, socket);
+            self.cancel_transaction(io, number, socket);
         }
-        if connection.client.output.kept != Kept::Nowhere {
+        if connection.client.output.held_back != HeldBackOn::Nowhere {
             connection.client.paused_by.remove(PauseReason::OUTPUT);
-            self.regulate_others(io, &mut connection.client);
+            self.regulate_remote_commands(io, &mut connection.client);
         }
         self.unwatch(io, &mut connection.client);
         self.stop_tracking(io, &mut connection.client);
-        if !connection.client.session.modes.applies {
+        if !connection.client.session.modes.from_primary {
             self.shared.remove_client(self.id);
         }
         self.stop_monitor(io, &mut connection.client);
         if connection.client.subscribed {
-            self.leave_all(io, socket);
+            self.unsubscribe_all(io, socket);
         }
         Some(connection)
     }

@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::config::Config;
-use crate::net::Ends;
+use crate::net::Endpoints;
 use crate::runtime::Signal;
 use crate::shard::listeners::LISTENER_IN_PROCESS;
 use crate::shard::{Arrival, Shard, ShardIo};
@@ -46,7 +46,7 @@ impl InProcess {
     }
 
     /// Opens a connection to the node. If the node refuses it, it is closed without a reply.
-    pub fn connect(&self, ends: Ends, open_node: OpenNode) -> io::Result<UnixStream> {
+    pub fn connect(&self, ends: Endpoints, open_node: OpenNode) -> io::Result<UnixStream> {
         let (own, other) = UnixStream::pair()?;
         let mut state = self.state();
         if state.waiting.len() >= MAX_WAITING {
@@ -86,7 +86,7 @@ impl Shard {
         for (arrival, open_node) in waiting {
             let users = &self.access.users;
             let is_refused = matches!(open_node, OpenNode::Refused { user }
-                if users.are_open() || users.get(&user).is_some_and(|user| user.takes_any_password()));
+                if users.allows_anonymous() || users.get(&user).is_some_and(|user| user.takes_any_password()));
             if self.is_protected_from(&arrival.ends) || is_refused {
                 self.metrics.stats.counters.connections_rejected += 1;
             } else {

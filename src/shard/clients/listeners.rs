@@ -14,7 +14,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::config::Config;
-use crate::net::{self, Held, ListenError};
+use crate::net::{self, OwnListener, ListenError};
 use crate::runtime::SocketId;
 use crate::shard::ShardIo;
 
@@ -22,13 +22,13 @@ use crate::shard::ShardIo;
 pub const LISTENER_TCP: u32 = 0;
 pub const LISTENER_UNIX: u32 = 1;
 /// A shard's own port (`core-endpoints`).
-pub const LISTENER_CORE: u32 = 2;
+pub const LISTENER_SHARD: u32 = 2;
 pub const LISTENER_TLS: u32 = 3;
 /// Pseudo-listener for in-process connections (`in_process.rs`).
 pub const LISTENER_IN_PROCESS: u32 = 4;
 
 /// How long start-up waits for a previous process to release an address.
-const FREE_WITHIN: Duration = Duration::from_secs(1);
+const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Listeners of one shard, with their tokens.
 pub type Listeners = Vec<(u32, OwnedFd)>;
@@ -46,7 +46,7 @@ pub fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
     let nothing: Vec<_> = (0..shards).map(|_| Vec::new()).collect();
     // Tools that launch many servers match this text to try the next port.
     let aborting = |error: String| format!("{error}. Failed listening on port {}, aborting.", config.main_port());
-    let mut listeners = open_tcp(config, &nothing, FREE_WITHIN).map_err(aborting)?.opened;
+    let mut listeners = open_tcp(config, &nothing, ADDRESS_RELEASE_TIMEOUT).map_err(aborting)?.opened;
     if !config.unixsocket.is_empty() {
         let backlog = config.tcp_backlog as i32;
         let fd = net::listen_unix(Path::new(&config.unixsocket), config.unixsocketperm, backlog)
@@ -62,7 +62,7 @@ pub fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
 /// Opens a port at the addresses of `bind` for a single executor.
 pub fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, String> {
     let nothing = [Vec::new()];
-    let mut opening = Opening::new(config, &nothing, FREE_WITHIN);
+    let mut opening = Opening::new(config, &nothing, ADDRESS_RELEASE_TIMEOUT);
     match opening.open_port(config, port, 0..1, token) {
         Ok(1..) => Ok(opening.new.opened.swap_remove(0)),
         Ok(0) => Err(format!("'bind' names no address of this host. Failed listening on port {port}, aborting.")),
@@ -71,19 +71,19 @@ pub fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, 
 }
 
 /// Checks that the shards to be added can open their `core-endpoints` ports.
-pub fn check_core_ports(config: &Config, shards: Range<usize>) -> Result<(), String> {
+pub fn check_shard_ports(config: &Config, shards: Range<usize>) -> Result<(), String> {
     let nothing = [Vec::new()];
     shards.filter(|_| config.core_endpoints).try_for_each(|shard| {
         let mut opening = Opening::new(config, &nothing, Duration::ZERO);
-        opening.open_port(config, core_port(config, shard)?, 0..1, LISTENER_CORE).map(drop)
+        opening.open_port(config, shard_port(config, shard)?, 0..1, LISTENER_SHARD).map(drop)
     })
 }
 
 /// Returns a shard's TCP listeners, with their tokens.
-pub fn held(io: &ShardIo) -> Vec<(u32, Held)> {
+pub fn held(io: &ShardIo) -> Vec<(u32, OwnListener)> {
     let mut held = Vec::new();
     for (token, fd) in io.listeners() {
-        match Held::of(fd) {
+        match OwnListener::of(fd) {
             Ok(Some(own)) => held.push((token, own)),
             Ok(None) => {}
             Err(error) => warn!("Failed to read a listener's address: {error}"),
@@ -93,7 +93,7 @@ pub fn held(io: &ShardIo) -> Vec<(u32, Held)> {
 }
 
 /// Opens the TCP listeners of `config` that are missing from `held`, which is indexed by shard.
-pub fn reopen(config: &Config, held: &[Vec<(u32, Held)>]) -> Result<NewListeners, String> {
+pub fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Result<NewListeners, String> {
     // The node is already serving, so do not wait for an address to become free.
     open_tcp(config, held, Duration::ZERO)
 }
@@ -108,19 +108,19 @@ pub fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> 
 
 /// Whether connections to a listener with this token begin with a TLS handshake.
 pub fn uses_tls(listener: u32, config: &Config) -> bool {
-    listener == LISTENER_TLS || (listener == LISTENER_CORE && config.has_tls_core_endpoints())
+    listener == LISTENER_TLS || (listener == LISTENER_SHARD && config.has_tls_core_endpoints())
 }
 
 /// Starts accepting on `opened`, and closes TCP listeners that are not in `wanted`. Existing connections stay open.
-pub fn listen_instead(io: &mut ShardIo, opened: Listeners, wanted: &[(u32, SocketAddr)]) {
+pub fn replace_listeners(io: &mut ShardIo, opened: Listeners, wanted: &[(u32, SocketAddr)]) {
     for (token, fd) in opened {
         io.listen(token, fd);
     }
     let is_wanted = |token, address| wanted.contains(&(token, address));
-    io.keep_listeners(|token, fd| net::ends(&fd).local.is_none_or(|address| is_wanted(token, address)));
+    io.retain_listeners(|token, fd| net::endpoints(&fd).local.is_none_or(|address| is_wanted(token, address)));
 }
 
-fn open_tcp(config: &Config, held: &[Vec<(u32, Held)>], free_within: Duration) -> Result<NewListeners, String> {
+fn open_tcp(config: &Config, held: &[Vec<(u32, OwnListener)>], free_within: Duration) -> Result<NewListeners, String> {
     let shards = held.len();
     let mut opening = Opening::new(config, held, free_within);
     for (port, token) in [(config.port, LISTENER_TCP), (config.tls_port, LISTENER_TLS)] {
@@ -130,13 +130,13 @@ fn open_tcp(config: &Config, held: &[Vec<(u32, Held)>], free_within: Duration) -
     }
     if config.core_endpoints {
         for shard in 0..shards {
-            opening.open_port(config, core_port(config, shard)?, shard..shard + 1, LISTENER_CORE)?;
+            opening.open_port(config, shard_port(config, shard)?, shard..shard + 1, LISTENER_SHARD)?;
         }
     }
     Ok(opening.new)
 }
 
-fn core_port(config: &Config, shard: usize) -> Result<u16, String> {
+fn shard_port(config: &Config, shard: usize) -> Result<u16, String> {
     config.core_port(shard as u32).ok_or_else(|| {
         format!("core-port-base leaves no port for shard {shard}: ports end at 65535. Choose a lower one.")
     })
@@ -147,13 +147,13 @@ struct Opening<'a> {
     backlog: i32,
     free_within: Duration,
     /// The existing listeners, by shard.
-    held: &'a [Vec<(u32, Held)>],
-    all_held: Vec<Held>,
+    held: &'a [Vec<(u32, OwnListener)>],
+    all_held: Vec<OwnListener>,
     new: NewListeners,
 }
 
 impl<'a> Opening<'a> {
-    fn new(config: &Config, held: &'a [Vec<(u32, Held)>], free_within: Duration) -> Opening<'a> {
+    fn new(config: &Config, held: &'a [Vec<(u32, OwnListener)>], free_within: Duration) -> Opening<'a> {
         Opening {
             backlog: config.tcp_backlog as i32,
             free_within,

@@ -17,10 +17,10 @@ use std::time::Instant;
 
 use crate::base::random::random_u64;
 use crate::runtime::{Core, Detached, ExecutorId, SocketId};
-use crate::session::client::{About, Client, Connection, Input, Kept, PauseReason, Traffic};
-use crate::session::placement::{self, Candidate, CoreState, Placement};
+use crate::session::client::{Identity, Client, Connection, Input, HeldBackOn, PauseReason, Traffic};
+use crate::session::placement::{self, Candidate, ShardLoad, Placement};
 use crate::session::{Routing, Session};
-use crate::shard::limits::{MOVE_PATIENCE, MOVE_REST_MS, MOVE_TIMEOUT, TRANSIT_POLL, WEIGHED_A_ROUND};
+use crate::shard::limits::{MOVE_STALL_TIMEOUT, MOVE_COOLDOWN_MS, MOVE_TIMEOUT, TRANSIT_POLL, CLIENTS_WEIGHED_PER_ROUND};
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots::SlotMap;
 
@@ -40,7 +40,7 @@ pub struct Moves {
 
 impl Moves {
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         !self.departures.is_empty()
     }
 }
@@ -58,14 +58,14 @@ pub struct MovedClient {
     connection: Detached,
     input: Input,
     id: u64,
-    about: About,
+    about: Identity,
     session: Session<String>,
     traffic: Traffic,
     routing: Routing,
     placement: Placement,
     wrote: bool,
-    tells_of_unsaved: bool,
-    _in_transit: Counted,
+    reply_needs_fsync: bool,
+    _in_transit: CountGuard,
 }
 
 /// Mutual exclusion between moves and queries over all clients. Each side increments its own count before it reads the
@@ -77,32 +77,32 @@ pub struct Transit {
 }
 
 impl Transit {
-    fn enter(&self) -> Option<Counted> {
+    fn enter(&self) -> Option<CountGuard> {
         let is_open = || self.holds.load(Ordering::SeqCst) == 0;
-        is_open().then(|| Counted::new(&self.clients)).filter(|_| is_open())
+        is_open().then(|| CountGuard::new(&self.clients)).filter(|_| is_open())
     }
 }
 
 /// Adds one to a count until it is dropped.
-pub struct Counted(Arc<AtomicUsize>);
+pub struct CountGuard(Arc<AtomicUsize>);
 
-impl Counted {
-    fn new(count: &Arc<AtomicUsize>) -> Counted {
+impl CountGuard {
+    fn new(count: &Arc<AtomicUsize>) -> CountGuard {
         count.fetch_add(1, Ordering::SeqCst);
-        Counted(count.clone())
+        CountGuard(count.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 /// Waits for clients in transit to arrive, and blocks new moves until the guard is dropped.
-pub async fn hold_moves(core: &Rc<Core<Shard>>) -> Counted {
+pub async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
     let shared = core.with(|shard, _| shard.shared.clone());
-    let hold = Counted::new(&shared.transit.holds);
+    let hold = CountGuard::new(&shared.transit.holds);
     while shared.transit.clients.load(Ordering::SeqCst) > 0 {
         core.tasks.sleep(TRANSIT_POLL).await;
     }
@@ -120,7 +120,7 @@ impl Shard {
         }
         let counts = (0..busy.len()).map(|shard| self.shared.of(shard).clients.load(Ordering::Relaxed));
         let shard_states: Vec<_> =
-            busy.iter().zip(counts).map(|(&busy, connections)| CoreState { busy, connections }).collect();
+            busy.iter().zip(counts).map(|(&busy, connections)| ShardLoad { busy, connections }).collect();
         let candidates = self.weigh_clients(io, shard_states.get(self.id));
         for (socket, to) in placement::plan(self.id, &shard_states, candidates) {
             self.begin_move(io, socket, to);
@@ -140,10 +140,10 @@ impl Shard {
     }
 
     /// Estimates the load of the next [`CLIENTS_WEIGHED_PER_ROUND`] clients, and returns those that can move.
-    fn weigh_clients(&mut self, io: &mut ShardIo, own: Option<&CoreState>) -> Vec<Candidate<SocketId>> {
+    fn weigh_clients(&mut self, io: &mut ShardIo, own: Option<&ShardLoad>) -> Vec<Candidate<SocketId>> {
         let now_ms = self.now_ms;
         let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
-        for connection in self.clients.next_to_weigh(WEIGHED_A_ROUND) {
+        for connection in self.clients.next_to_weigh(CLIENTS_WEIGHED_PER_ROUND) {
             let client = &mut connection.client;
             if client.placement.weighed_ms < self.moves.slots_since_ms {
                 client.placement.affinity.take();
@@ -152,7 +152,7 @@ impl Shard {
                 id: client.socket,
                 load: take_load(client, now_ms),
                 home: client.placement.affinity.get().home(),
-                is_settled: now_ms.abs_diff(client.placement.moved_ms) >= MOVE_REST_MS,
+                is_settled: now_ms.abs_diff(client.placement.moved_ms) >= MOVE_COOLDOWN_MS,
             };
             weighed += 1;
             total += candidate.load;
@@ -181,7 +181,7 @@ impl Shard {
     /// Completes or cancels pending moves. Runs last in a tick, so that a client's messages are posted before the
     /// client itself.
     #[cold]
-    pub(super) fn tend_moves(&mut self, io: &mut ShardIo) {
+    pub(super) fn advance_moves(&mut self, io: &mut ShardIo) {
         let now = Instant::now();
         let mut departures = std::mem::take(&mut self.moves.departures);
         departures.retain_mut(|Departure { socket, to, began, stalled_since }| {
@@ -196,9 +196,9 @@ impl Shard {
             }
             *stalled_since = if waits_for_node(io, connection) { None } else { stalled_since.or(Some(now)) };
             let is_overdue =
-                now - *began >= MOVE_TIMEOUT || stalled_since.is_some_and(|since| now - since >= MOVE_PATIENCE);
+                now - *began >= MOVE_TIMEOUT || stalled_since.is_some_and(|since| now - since >= MOVE_STALL_TIMEOUT);
             if is_possible && !is_overdue {
-                io.look_again();
+                io.poll_soon();
                 return true;
             }
             connection.client.paused_by.remove(PauseReason::MOVING);
@@ -210,13 +210,13 @@ impl Shard {
         self.moves.departures = departures;
     }
 
-    fn depart(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId, in_transit: Counted) {
+    fn depart(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId, in_transit: CountGuard) {
         let Some(detached) = io.detach(socket) else { return self.close(io, socket) };
         let Some(connection) = self.clients.remove(socket) else { return };
         // Every field is named, so that adding one causes a compile error here.
         let Client {
             id,
-            about,
+            identity: about,
             session,
             traffic,
             routing,
@@ -231,8 +231,8 @@ impl Shard {
             subscribed: _,
             tracking: _,
             tracks: _,
-            leaving: _,
-            leaves: _,
+            disconnected: _,
+            replica_handover: _,
         } = connection.client;
         let moved = MovedClient {
             connection: detached,
@@ -244,7 +244,7 @@ impl Shard {
             routing,
             placement,
             wrote,
-            tells_of_unsaved: output.tells_of_unsaved,
+            reply_needs_fsync: output.reply_needs_fsync,
             _in_transit: in_transit,
         };
         self.shared.move_client(self.id, to);
@@ -257,18 +257,18 @@ impl Shard {
         let Some(session) = moved.session.attach(&self.access.users) else { return self.shared.remove_client(self.id) };
         let socket = io.attach(moved.connection);
         let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.now_ms);
-        let mut client = Client { about, traffic, routing, placement, wrote, ..fresh };
-        client.output.tells_of_unsaved = moved.tells_of_unsaved;
+        let mut client = Client { identity: about, traffic, routing, placement, wrote, ..fresh };
+        client.output.reply_needs_fsync = moved.reply_needs_fsync;
         self.clients.insert(Box::new(Connection { input: moved.input, client }));
         self.metrics.stats.counters.connections_moved_in += 1;
-        self.go_on(io, socket);
+        self.resume_input(io, socket);
     }
 }
 
 /// Returns the share of a shard's time that a client has used since the last call.
 fn take_load(client: &mut Client, now_ms: u64) -> f64 {
     let placement = &mut client.placement;
-    let since_ms = std::mem::replace(&mut placement.weighed_ms, now_ms).max(client.about.connected_ms);
+    let since_ms = std::mem::replace(&mut placement.weighed_ms, now_ms).max(client.identity.connected_ms);
     let before = std::mem::replace(&mut placement.weighed_commands, client.traffic.commands);
     let overhead_us = client.traffic.commands.saturating_sub(before) as f64 * REQUEST_OVERHEAD_US;
     (f64::from(placement.sampled_us.take()) + overhead_us) / (now_ms.saturating_sub(since_ms).max(1) as f64 * 1000.0)
@@ -278,7 +278,7 @@ fn may_begin(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
     let client = &connection.client;
     let reads_slowly = client.output.sending_bytes > 0
         && client.paused_by.has(PauseReason::OUTPUT)
-        && u128::from(now_ms.saturating_sub(client.output.sent_ms)) > MOVE_PATIENCE.as_millis();
+        && u128::from(now_ms.saturating_sub(client.output.sent_ms)) > MOVE_STALL_TIMEOUT.as_millis();
     may_move(connection)
         && !client.paused_by.has(PauseReason::MOVING)
         && !reads_slowly
@@ -289,11 +289,11 @@ fn may_begin(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
 fn may_move(Connection { input, client }: &Connection) -> bool {
     let is_in_transaction =
         client.session.modes.any() || client.block.running.is_some() || !client.block.watched.is_empty();
-    let is_pushed_to = client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_changes;
+    let is_pushed_to = client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_invalidations;
     let waits = client.blocked.is_some() || client.paused_by.has(PauseReason::PAUSE);
     let ends = input.ended
-        || client.leaving
-        || client.leaves.is_some()
+        || client.disconnected
+        || client.replica_handover.is_some()
         || client.output.overflowed
         || client.paused_by.has(PauseReason::ENDING);
     !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
@@ -307,14 +307,14 @@ fn waits_for_node(io: &mut ShardIo, Connection { input, client }: &mut Connectio
     is_cancelling
         || !client.output.replies.is_empty()
         || client.paused_by.has(PauseReason::WORKING)
-        || !(io.can_detach(client.socket) || io.has_told_all())
+        || !(io.can_detach(client.socket) || io.has_delivered_all_events())
 }
 
 /// Returns whether a client has nothing in flight, between shards or in the kernel.
 fn is_drained(io: &mut ShardIo, client: &Client) -> bool {
     client.paused_by == PauseReason::MOVING
         && client.output.replies.is_empty()
-        && client.output.kept == Kept::Nowhere
+        && client.output.held_back == HeldBackOn::Nowhere
         && client.output_bytes() == 0
         && io.can_detach(client.socket)
 }

@@ -1,7 +1,7 @@
 //! Client pauses: CLIENT PAUSE, and write pauses that the node imposes, such as during failover and shutdown.
 
 use crate::commands::lookup::CommandId;
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::Shard;
@@ -47,7 +47,7 @@ impl Pauses {
     }
 
     /// Returns whether writes are paused for any reason other than `why`.
-    pub fn is_paused_beside(&self, why: Hold) -> bool {
+    pub fn is_paused_except_for(&self, why: Hold) -> bool {
         let is_held = self.by_node.iter().enumerate().any(|(other, holds)| *holds && other != why as usize);
         is_held || self.by_client.is_some() || self.pending > 0
     }
@@ -63,7 +63,7 @@ impl Shard {
     /// Starts a CLIENT PAUSE on this shard. The data does not change during it.
     pub fn pause(&mut self, pause: Pause) {
         self.pauses.by_client = Some(pause);
-        self.rest_expiry_mode();
+        self.reset_expiry_mode();
         self.set_gates();
         self.set_timer();
     }
@@ -71,13 +71,13 @@ impl Shard {
     /// Ends CLIENT PAUSE on this shard.
     pub fn unpause(&mut self) {
         self.pauses.by_client = None;
-        self.rest_expiry_mode();
+        self.reset_expiry_mode();
         self.set_gates();
         self.lock_for_removal();
         self.unpark();
-        self.meet_limit();
+        self.enforce_maxmemory();
         for socket in std::mem::take(&mut self.pauses.waiting) {
-            self.with_connection(socket, |shard, connection| shard.release(&mut connection.client, PauseReason::PAUSE));
+            self.with_connection(socket, |shard, connection| shard.resume_client(&mut connection.client, PauseReason::PAUSE));
         }
     }
 
@@ -101,7 +101,7 @@ impl Shard {
 
     fn apply_holds(&mut self) {
         if self.is_paused() {
-            self.rest_expiry_mode();
+            self.reset_expiry_mode();
             self.set_gates();
         } else {
             self.unpause();
@@ -110,22 +110,22 @@ impl Shard {
 
     /// Parks the client and returns true if its command must wait for a pause to end. The command is then retried
     /// later.
-    pub(in crate::shard) fn waits_for_unpause(&mut self, client: &mut Client, id: CommandId, traits: Traits) -> bool {
-        let waits = self.is_held_up(client, id, traits);
+    pub(in crate::shard) fn waits_for_unpause(&mut self, client: &mut Client, id: CommandId, traits: CombinedFlags) -> bool {
+        let waits = self.is_command_paused(client, id, traits);
         if waits {
             self.pauses.hold(client);
         }
         waits
     }
 
-    fn is_held_up(&self, client: &Client, id: CommandId, traits: Traits) -> bool {
+    fn is_command_paused(&self, client: &Client, id: CommandId, traits: CombinedFlags) -> bool {
         match self.pauses.by_client {
             None if !self.are_writes_held() => false,
             // The replication stream is never paused.
-            _ if client.session.modes.applies => false,
+            _ if client.session.modes.from_primary => false,
             // Nothing may overtake commands that were in flight when the pause began.
-            _ if self.has_put_off(self.id, client.socket) => true,
-            None | Some(Pause { writes_only: true, .. }) => traits.propagate(),
+            _ if self.has_postponed(self.id, client.socket) => true,
+            None | Some(Pause { writes_only: true, .. }) => traits.may_propagate(),
             // The client that ends the pause must get through.
             Some(_) => !self.commands.full_name(id).starts_with("client|"),
         }
@@ -143,7 +143,7 @@ impl Shard {
     /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
     /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
     /// a replica.
-    pub(in crate::shard) fn stands_still(&self) -> bool {
-        self.is_paused() || self.transactions.locks().is_held_whole()
+    pub(in crate::shard) fn is_data_frozen(&self) -> bool {
+        self.is_paused() || self.transactions.locks().is_shard_exclusive()
     }
 }

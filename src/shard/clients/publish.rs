@@ -65,7 +65,7 @@ struct Publication {
 #[derive(Default)]
 pub struct Publications {
     data: Vec<u8>,
-    bigs: Vec<Bytes>,
+    large_payloads: Vec<Bytes>,
     items: Vec<Publication>,
     received: Vec<u32>,
     awaited: bool,
@@ -76,8 +76,8 @@ impl Publications {
         let channel = self.copy(channel);
         let payload = match payload.shared {
             Some(bytes) => {
-                self.bigs.push(bytes.clone());
-                Span::separate(self.bigs.len() - 1)
+                self.large_payloads.push(bytes.clone());
+                Span::separate(self.large_payloads.len() - 1)
             }
             None => self.copy(payload.bytes),
         };
@@ -100,14 +100,14 @@ impl Publications {
 
     fn payload(&self, publication: &Publication) -> Payload<'_> {
         match publication.payload.separate_index() {
-            Some(index) => Payload::shared(&self.bigs[index]),
+            Some(index) => Payload::shared(&self.large_payloads[index]),
             None => Payload::small(self.inline(publication.payload)),
         }
     }
 
     fn clear(&mut self) {
         self.data.clear();
-        self.bigs.clear();
+        self.large_payloads.clear();
         self.items.clear();
         self.received.clear();
         self.awaited = false;
@@ -115,13 +115,13 @@ impl Publications {
 }
 
 /// A publish whose reply waits for other shards.
-struct Waiting {
+struct PendingPublish {
     socket: SocketId,
     /// Position in the publisher's reply queue.
     sequence: u32,
     receivers: i64,
     /// Number of shards that have not answered yet.
-    cores: usize,
+    pending_shards: usize,
 }
 
 /// Per-shard pub/sub state.
@@ -130,11 +130,11 @@ pub struct PubSub {
     outgoing: Vec<Option<Box<Publications>>>,
     #[allow(clippy::vec_box)] // they travel boxed
     spare: Vec<Box<Publications>>,
-    waiting: Slab<Waiting>,
+    waiting: Slab<PendingPublish>,
     /// Subscribers with unsent messages.
     pushed: Vec<SocketId>,
     /// Whether any message was pushed in this tick.
-    pushes: bool,
+    pushed_this_tick: bool,
     /// Number of ticks for which pushed messages have been held for batching.
     gathered: u32,
     /// Subscriber count of the current message, by shard.
@@ -142,7 +142,7 @@ pub struct PubSub {
     /// Reusable buffers for the current message, one per protocol.
     encoded: [Out; 2],
     /// Messages for clients whose own command is running, in each protocol. Empty at other times.
-    late: Vec<(SocketId, [Out; 2])>,
+    deferred: Vec<(SocketId, [Out; 2])>,
 }
 
 fn index(proto: Proto) -> usize {
@@ -177,29 +177,29 @@ impl PubSub {
             spare: Vec::new(),
             waiting: Slab::new(),
             pushed: Vec::new(),
-            pushes: false,
+            pushed_this_tick: false,
             gathered: 0,
             reach: Vec::new(),
             encoded: Default::default(),
-            late: Vec::new(),
+            deferred: Vec::new(),
         }
     }
 
     pub fn set_shards(&mut self, shards: usize) {
-        self.registry.set_cores(shards);
+        self.registry.set_shards(shards);
         self.outgoing.resize_with(shards, || None);
         self.reach.resize(shards, 0);
     }
 
     /// Defers a message for the running client until after its command's reply.
-    pub fn keep_for(&mut self, client: &Client, message: &Out) {
-        late(&mut self.late, client.socket)[index(client.session.proto)].append(message);
+    pub fn defer_for(&mut self, client: &Client, message: &Out) {
+        deferred(&mut self.deferred, client.socket)[index(client.session.proto)].append(message);
     }
 
     /// Returns how many subscribers would receive a message, based on the counts that other shards have announced.
     pub fn receivers(&mut self, kind: Kind, channel: &[u8]) -> i64 {
         let mut receivers = 0;
-        self.registry.reached(kind, channel, |_, topic| {
+        self.registry.for_each_match(kind, channel, |_, topic| {
             receivers += topic.counts().iter().map(|count| i64::from(*count)).sum::<i64>()
         });
         receivers
@@ -207,14 +207,14 @@ impl PubSub {
 
     /// Takes the messages deferred for the running client.
     #[inline]
-    pub fn take_late(&mut self, client: &Client) -> Option<Out> {
-        let at = self.late.iter().position(|(socket, _)| *socket == client.socket)?;
-        let (_, mut messages) = self.late.swap_remove(at);
+    pub fn take_deferred(&mut self, client: &Client) -> Option<Out> {
+        let at = self.deferred.iter().position(|(socket, _)| *socket == client.socket)?;
+        let (_, mut messages) = self.deferred.swap_remove(at);
         Some(std::mem::take(&mut messages[index(client.session.proto)]))
     }
 }
 
-fn late(late: &mut Vec<(SocketId, [Out; 2])>, client: SocketId) -> &mut [Out; 2] {
+fn deferred(late: &mut Vec<(SocketId, [Out; 2])>, client: SocketId) -> &mut [Out; 2] {
     let at = late.iter().position(|(socket, _)| *socket == client).unwrap_or_else(|| {
         late.push((client, Default::default()));
         late.len() - 1
@@ -227,11 +227,11 @@ impl Shard {
     /// `reach`.
     fn publish_here(&mut self, kind: Kind, channel: &[u8], payload: Payload<'_>) -> u32 {
         let Shard { pubsub, clients, config, .. } = self;
-        let PubSub { registry, reach, encoded, late: kept, pushed, pushes, .. } = pubsub;
+        let PubSub { registry, reach, encoded, deferred: kept, pushed, pushed_this_tick: pushes, .. } = pubsub;
         let limit = config.client_output_buffer_limit.pubsub.hard_bytes;
         let mut receivers = 0;
         reach.fill(0);
-        registry.reached(kind, channel, |pattern, topic| {
+        registry.for_each_match(kind, channel, |pattern, topic| {
             reach.iter_mut().zip(topic.counts()).for_each(|(sum, count)| *sum += count);
             encoded.iter_mut().for_each(Out::clear);
             for socket in topic.subscribers() {
@@ -249,7 +249,7 @@ impl Shard {
                     }
                     // The running client is the only subscriber that is absent from the connection table.
                     None => {
-                        let own = late(kept, socket);
+                        let own = deferred(kept, socket);
                         for proto in [Proto::Resp2, Proto::Resp3] {
                             encode(&mut own[index(proto)], proto, kind, pattern, channel, payload);
                         }
@@ -257,7 +257,7 @@ impl Shard {
                 }
             }
         });
-        if self.metrics.slots.is_on() && kind == Kind::ShardChannel && receivers > 0 {
+        if self.metrics.slots.is_enabled() && kind == Kind::ShardChannel && receivers > 0 {
             // A message has the same length in both protocols.
             let bytes_out = encoded.iter().map(Out::len).max().unwrap_or(0) as u64 * u64::from(receivers);
             self.metrics.slots.add(slot_of(channel), Usage { bytes_out, ..Usage::default() });
@@ -315,7 +315,7 @@ impl Shard {
         let channel = args.get(1);
         if !self.gates.cluster {
             self.log_command(client.session.database, args);
-        } else if !client.session.modes.applies {
+        } else if !client.session.modes.from_primary {
             let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
             self.publish_on_bus(io, kind, channel, message);
         }
@@ -329,11 +329,11 @@ impl Shard {
         let receivers = i64::from(self.publish_here(kind, channel, payload));
         if self.reaches_others() {
             let sequence = client.output.replies.wait_for_publish(self.id, client.output.muted);
-            client.output.replies.weigh(args.get(2).len());
-            let waiting = Waiting { socket: client.socket, sequence, receivers, cores: 0 };
+            client.output.replies.add_request_bytes(args.get(2).len());
+            let waiting = PendingPublish { socket: client.socket, sequence, receivers, pending_shards: 0 };
             let ticket = self.pubsub.waiting.insert(waiting);
-            self.pubsub.waiting[ticket].cores = self.publish_elsewhere(io, kind, channel, payload, Some(ticket));
-            self.hold_back(io, client);
+            self.pubsub.waiting[ticket].pending_shards = self.publish_elsewhere(io, kind, channel, payload, Some(ticket));
+            self.apply_backpressure(io, client);
             self.finish_publish(client, id, args, started, None);
         } else {
             self.finish_publish(client, id, args, started, Some(receivers));
@@ -354,9 +354,9 @@ impl Shard {
                 Ok(())
             });
         }
-        self.tell_late(client);
+        self.flush_deferred_pushes(client);
         // The number of receivers may not be known yet.
-        self.book(client, id, args, started, ":0\r\n".len());
+        self.record_command(client, id, args, started, ":0\r\n".len());
     }
 
     /// Publishes without waiting, for transactions, scripts and keyspace events. Returns the receiver count, trusting
@@ -385,10 +385,10 @@ impl Shard {
         }
         let channel =
             |form: &str, rest: &[u8]| [form.as_bytes(), b"@", db.to_string().as_bytes(), b"__:", rest].concat();
-        if wanted.by_key() {
+        if wanted.has_keyspace() {
             self.publish_now(io, Kind::Channel, &channel("__keyspace", key), name.as_bytes());
         }
-        if wanted.by_event() {
+        if wanted.has_keyevent() {
             self.publish_now(io, Kind::Channel, &channel("__keyevent", name.as_bytes()), key);
         }
     }
@@ -396,36 +396,36 @@ impl Shard {
     /// Appends the messages that a client received during its own command after the reply. Inside a MULTI block they
     /// stay deferred.
     #[inline]
-    pub(in crate::shard) fn tell_late(&mut self, client: &mut Client) {
-        if !self.pubsub.late.is_empty() && !client.output.muted && !client.session.modes.in_block {
-            self.tell_own_messages(client);
+    pub(in crate::shard) fn flush_deferred_pushes(&mut self, client: &mut Client) {
+        if !self.pubsub.deferred.is_empty() && !client.output.muted && !client.session.modes.in_block {
+            self.write_deferred_pushes(client);
         }
     }
 
     #[cold]
-    fn tell_own_messages(&mut self, client: &mut Client) {
-        let Some(messages) = self.pubsub.take_late(client) else { return };
+    fn write_deferred_pushes(&mut self, client: &mut Client) {
+        let Some(messages) = self.pubsub.take_deferred(client) else { return };
         self.clients.write(client, |output| output.append(&messages));
     }
 
-    pub(super) fn has_late(&self) -> bool {
-        !self.pubsub.late.is_empty()
+    pub(super) fn has_deferred_pushes(&self) -> bool {
+        !self.pubsub.deferred.is_empty()
     }
 
     /// Delivers all deferred messages. Runs at the end of the tick, when no command is running.
     #[cold]
-    pub(super) fn tell_all_late(&mut self) {
-        for (socket, messages) in std::mem::take(&mut self.pubsub.late) {
+    pub(super) fn flush_all_deferred_pushes(&mut self) {
+        for (socket, messages) in std::mem::take(&mut self.pubsub.deferred) {
             self.with_connection(socket, |shard, connection| {
                 let client = &mut connection.client;
-                shard.tell(client, &messages[index(client.session.proto)]);
+                shard.push_message(client, &messages[index(client.session.proto)]);
             });
         }
     }
 
     /// Sends a client an out-of-band message.
-    pub(in crate::shard) fn tell(&mut self, client: &mut Client, message: &Out) {
-        self.clients.ready_output(client);
+    pub(in crate::shard) fn push_message(&mut self, client: &mut Client, message: &Out) {
+        self.clients.ensure_output_buffer(client);
         if client.push(message, self.config.client_output_buffer_limit.pubsub.hard_bytes) {
             self.clients.flush_later([client.socket]);
         }
@@ -434,7 +434,7 @@ impl Shard {
     /// Schedules subscribers with pushed messages for sending. Sending to many subscribers costs far more than polling
     /// for more messages, so it waits for a tick without new messages, up to `GATHER_TICKS`.
     pub(super) fn send_pushed(&mut self, io: &mut ShardIo) {
-        let PubSub { pushed, pushes, gathered, .. } = &mut self.pubsub;
+        let PubSub { pushed, pushed_this_tick: pushes, gathered, .. } = &mut self.pubsub;
         let more = std::mem::take(pushes);
         if more && pushed.len() >= GATHER_SUBSCRIBERS && *gathered < GATHER_TICKS {
             *gathered += 1;
@@ -478,8 +478,8 @@ impl Shard {
             let Some(ticket) = item.ticket else { continue };
             let Some(waiting) = self.pubsub.waiting.get_mut(ticket) else { continue };
             waiting.receivers += i64::from(*received);
-            waiting.cores -= 1;
-            if waiting.cores == 0 {
+            waiting.pending_shards -= 1;
+            if waiting.pending_shards == 0 {
                 let waiting = self.pubsub.waiting.remove(ticket);
                 self.answer_publish(&waiting);
             }
@@ -490,21 +490,21 @@ impl Shard {
         }
     }
 
-    fn answer_publish(&mut self, waiting: &Waiting) {
+    fn answer_publish(&mut self, waiting: &PendingPublish) {
         let mut reply = std::mem::take(&mut self.pubsub.encoded[0]);
         reply.clear();
         // The publisher may be gone.
         self.with_connection(waiting.socket, |shard, connection| {
             let client = &mut connection.client;
             Writer::new(&mut reply, client.session.proto).int(waiting.receivers);
-            shard.clients.ready_output(client);
+            shard.clients.ensure_output_buffer(client);
             client.output.replies.answer(
                 waiting.sequence,
                 &reply,
                 Mark::default()..reply.end(),
                 &mut client.output.ready,
             );
-            shard.replied_remotely(client);
+            shard.on_remote_reply(client);
         });
         self.pubsub.encoded[0] = reply;
     }

@@ -32,7 +32,7 @@ impl Shard {
             client.routing = client.routing.with(Routing::TLS, true);
             // A password that was set during the handshake lifts protected mode, so it must apply to this client.
             client.session = Session::new(&shard.access.users);
-            if shard.is_protected_from(&client.about.ends) {
+            if shard.is_protected_from(&client.identity.ends) {
                 shard.metrics.stats.counters.connections_rejected += 1;
                 let text = String::from_utf8_lossy(REFUSED_PROTECTED[1..].trim_ascii_end());
                 shard.refuse(client, &Error::with(text.into_owned()));
@@ -60,7 +60,7 @@ impl Shard {
     /// Logs the reason and closes the connection.
     #[cold]
     pub(super) fn fail_tls(&mut self, io: &mut ShardIo, socket: SocketId, reason: impl Display) {
-        tls::log_failure(self.clients.get(socket).and_then(|client| client.about.ends.peer), reason);
+        tls::log_failure(self.clients.get(socket).and_then(|client| client.identity.ends.peer), reason);
         self.close(io, socket);
     }
 }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use super::route::{Demand, Presence, Redirect, Served, View, moves_keys};
 use crate::commands::lookup::CommandId;
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Outcome, sort};
 use crate::resp::Args;
 use crate::session::Routing;
@@ -84,7 +84,7 @@ impl Shard {
         args: &Args<'_>,
         known: Known,
     ) -> Option<Step> {
-        if client.session.modes.applies || known.slot.is_some_and(|slot| self.is_replica_read(id, slot, client.routing))
+        if client.session.modes.from_primary || known.slot.is_some_and(|slot| self.is_replica_read(id, slot, client.routing))
         {
             return None;
         }
@@ -99,7 +99,7 @@ impl Shard {
                 demand.and_then(|demand| view.judge(demand.with(traits), client.routing, &self.config))
             {
                 let error = self.redirection(redirect, client.routing);
-                return Some(self.send_elsewhere(io, client, id, &error));
+                return Some(self.reject_with_redirect(io, client, id, &error));
             }
         }
         if matches!(self.role(), Role::Replica { .. }) && slot.is_some_and(|slot| self.cluster.view.is_mine(slot)) {
@@ -171,8 +171,8 @@ impl Shard {
     }
 
     /// Checks a block that is about to run, on the shard that holds its keys.
-    pub(in crate::shard) fn check_block_slot(&mut self, batch: &Batch, traits: Traits) -> Outcome {
-        let Some(first) = batch.requests.first().filter(|first| !first.origin.applied) else { return Ok(()) };
+    pub(in crate::shard) fn check_block_slot(&mut self, batch: &Batch, traits: CombinedFlags) -> Outcome {
+        let Some(first) = batch.requests.first().filter(|first| !first.origin.from_primary) else { return Ok(()) };
         let demand = self.demand_of_block(batch).map(|demand| demand.with(traits));
         let uses = batch.requests.iter().map(|it| (it.command, batch.args(it), usize::from(it.origin.database)));
         self.check(demand, first.origin.routing, uses)
@@ -211,7 +211,7 @@ impl Shard {
         id: CommandId,
         args: &Args<'_>,
         origin: Origin,
-        traits: Traits,
+        traits: CombinedFlags,
     ) -> Outcome {
         let demand = Demand::of(self.commands.get(id), args).map(|demand| demand.with(traits));
         self.check(demand, origin.routing, std::iter::once((id, *args, origin.database.into())))

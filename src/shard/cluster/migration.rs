@@ -17,7 +17,7 @@ use crate::runtime::{Core, REPLICATION};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::shard::control::Control;
-use crate::shard::fanout::{Answer, Call, SHUTTING_DOWN, ask_replication};
+use crate::shard::fanout::{Answer, Call, SHUTTING_DOWN, ask_control};
 use crate::shard::role::Role;
 use crate::shard::{Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
@@ -100,7 +100,7 @@ pub async fn command(call: Rc<Call>, name: &'static str) -> Result<Out, Error> {
         return Err(NOT_ENABLED);
     }
     let (args, proto) = (Box::new(call.args().to_owned()), call.proto);
-    let asked = ask_replication(&call.core, |answer| Control::Migration(Report::Command { name, args, proto, answer }));
+    let asked = ask_control(&call.core, |answer| Control::Migration(Report::Command { name, args, proto, answer }));
     asked.await.ok_or(SHUTTING_DOWN)?
 }
 
@@ -192,10 +192,10 @@ impl Shard {
             return Ok(Err("A failover occurred during slot import".to_owned()));
         }
         // Ignore the migration pause. Otherwise two nodes that export to each other would deadlock.
-        if self.pauses.is_paused_beside(Hold::Migration) || !self.may_run_others(io) {
+        if self.pauses.is_paused_except_for(Hold::Migration) || !self.may_run_remote_commands(io) {
             return Err((batch, None));
         }
-        if self.is_full() {
+        if self.is_memory_full() {
             let since = full_since.unwrap_or_else(Instant::now);
             return if since.elapsed() < EVICTION_PATIENCE {
                 Err((batch, Some(since)))
@@ -204,7 +204,7 @@ impl Shard {
             };
         }
         let result = self.run_imported(io, &batch);
-        self.rest_expiry_mode();
+        self.reset_expiry_mode();
         Ok(result)
     }
 
@@ -230,7 +230,7 @@ impl Shard {
     /// Logs the importing slots for replicas and the append-only file, if the note is due.
     pub(in crate::shard) fn note_importing(&mut self) {
         if self.data.importing.note_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
-            || self.pauses.is_paused_beside(Hold::Migration)
+            || self.pauses.is_paused_except_for(Hold::Migration)
         {
             return;
         }
@@ -249,7 +249,7 @@ impl Shard {
     /// Fails all imports, after a command has emptied a database or an importing slot.
     pub(in crate::shard) fn fail_imports(&self, io: &mut ShardIo) {
         if self.data.importing.slots.is_some() {
-            self.tell_replication(io, Control::Migration(Report::Flushed));
+            self.send_to_control(io, Control::Migration(Report::Flushed));
         }
     }
 
@@ -286,7 +286,7 @@ type Delayed = (Box<Batch>, Option<Instant>);
 fn report(core: &Rc<Core<Shard>>, report: Report) {
     core.with(|shard, io| {
         shard.close_log(io);
-        shard.tell_replication(io, Control::Migration(report));
+        shard.send_to_control(io, Control::Migration(report));
     });
 }
 

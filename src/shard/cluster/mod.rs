@@ -68,7 +68,7 @@ impl Shard {
     /// Resumes the clients that waited for the role and the topology to agree. Called when either changes.
     pub(super) fn release_awaiting_role(&mut self) {
         for socket in std::mem::take(&mut self.cluster.awaiting_role) {
-            self.with_connection(socket, |shard, connection| shard.release(&mut connection.client, PauseReason::PAUSE));
+            self.with_connection(socket, |shard, connection| shard.resume_client(&mut connection.client, PauseReason::PAUSE));
         }
     }
 }

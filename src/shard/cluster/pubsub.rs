@@ -4,7 +4,7 @@
 //! their node.
 //!
 //! A shard sends its messages to the control executor in order, once per tick or when a batch is full. Publishers wait
-//! while more than [`UNTAKEN_FOR_BUS`] of this shard's batches are in flight. Incoming messages have no backpressure,
+//! while more than [`MAX_BUS_MESSAGES_IN_FLIGHT`] of this shard's batches are in flight. Incoming messages have no backpressure,
 //! because a node that stops reading the bus looks failed. Beyond [`UNDELIVERED_BUS_BYTES`] they are dropped.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::cluster::Publication;
 use crate::pubsub::Kind;
 use crate::runtime::REPLICATION;
 use crate::shard::control::{ClusterControl, Control};
-use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, UNDELIVERED_BUS_BYTES, UNTAKEN_FOR_BUS};
+use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, UNDELIVERED_BUS_BYTES, MAX_BUS_MESSAGES_IN_FLIGHT};
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::slots::slot_of;
 
@@ -86,12 +86,12 @@ impl Shard {
     pub(in crate::shard) fn post_to_bus(&mut self, io: &mut ShardIo) {
         if !self.cluster.outgoing.messages.is_empty() {
             let messages = std::mem::take(&mut self.cluster.outgoing).messages;
-            self.tell_replication(io, Control::Cluster(ClusterControl::Publish(messages)));
+            self.send_to_control(io, Control::Cluster(ClusterControl::Publish(messages)));
         }
     }
 
     pub(in crate::shard) fn is_bus_behind(&self, io: &ShardIo) -> bool {
-        self.gates.cluster && io.untaken(REPLICATION) > UNTAKEN_FOR_BUS
+        self.gates.cluster && io.untaken(REPLICATION) > MAX_BUS_MESSAGES_IN_FLIGHT
     }
 
     /// Delivers messages from other nodes to the subscribers on all shards.

@@ -1,7 +1,7 @@
 //! Removes all keys of slots, after they have moved to another node or for CLUSTER FLUSHSLOT.
 //!
 //! Invariants
-//! - Each tick removes up to [`REMOVED_A_STEP`] keys while all keys of the shard are locked, so none is checked out.
+//! - Each tick removes up to [`KEYS_REMOVED_PER_STEP`] keys while all keys of the shard are locked, so none is checked out.
 //! - Replicas and the append-only file get one DEL per key, which every Redis version understands.
 //! - The background removal is suspended while clients are paused, and holds no lock then.
 //! - A step waits for a long script outside the lock queues, like other requests for all keys
@@ -23,7 +23,7 @@ use crate::resp::Out;
 use crate::runtime::Core;
 use crate::runtime::task::Sender;
 use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_task};
-use crate::shard::limits::REMOVED_A_STEP;
+use crate::shard::limits::KEYS_REMOVED_PER_STEP;
 use crate::shard::role::Role;
 use crate::shard::transactions::cross_core::Waiter;
 use crate::shard::{Hold, Shard, ShardIo};
@@ -94,7 +94,7 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
 /// Waits until no removal of `slot` is in progress. The caller must hold no locks.
 pub async fn await_removal(call: &Call, slot: u16) {
     let is_pending = move |shard: &mut Shard, _: &mut ShardIo| shard.cluster.removal.pending.contains(slot);
-    if call.on(call.slots().core_of(slot), is_pending).await == Some(true) {
+    if call.on(call.slots().shard_of(slot), is_pending).await == Some(true) {
         drop_slots(&call.core, SlotSet::default()).await;
     }
 }
@@ -112,12 +112,12 @@ pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
 
 pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
-    let (owner, author) = (call.slots().core_of(slot), call.sender);
+    let (owner, author) = (call.slots().shard_of(slot), call.sender);
     let step = move |shard: &mut Shard, io: &mut ShardIo| {
         if shard.data.importing.contains(slot) {
             shard.fail_imports(io);
         }
-        let keys = shard.remove_from_slot(slot, REMOVED_A_STEP);
+        let keys = shard.remove_from_slot(slot, KEYS_REMOVED_PER_STEP);
         for (db, key) in &keys {
             shard.data.view(*db, shard.now_ms, false).event(key, EventClass::Generic, "del");
         }
@@ -127,7 +127,7 @@ pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
     let outcome = loop {
         let Some(keys) = call.on(owner, step).await else { break Err(SHUTTING_DOWN) };
         call.here(|shard, _| shard.log_for_call(call, |shard| shard.log_deletions(&keys)));
-        if keys.len() < REMOVED_A_STEP {
+        if keys.len() < KEYS_REMOVED_PER_STEP {
             break call.ok();
         }
         call.core.tasks.turn().await;
@@ -180,12 +180,12 @@ impl Shard {
             self.cluster.removal.pending = SlotSet::default();
         }
         self.announce_removal();
-        if !self.gates.behind {
+        if !self.gates.log_backpressure {
             self.lock_for_removal();
-            self.run_unlocked(io);
+            self.run_granted(io);
         }
         if let State::Locked(ticket) = self.cluster.removal.state {
-            if self.may_remove() && !self.gates.behind {
+            if self.may_remove() && !self.gates.log_backpressure {
                 self.removal_step(io);
                 io.tick_again();
             }
@@ -200,8 +200,8 @@ impl Shard {
                 info!("Shard {} has removed {removed_keys} keys of slots that this node does not serve.", self.id);
             }
             waiting.into_iter().for_each(|sender| sender.send(()));
-        } else if self.gates.behind {
-            io.look_again();
+        } else if self.gates.log_backpressure {
+            io.poll_soon();
         }
     }
 
@@ -243,8 +243,8 @@ impl Shard {
         let own = self.cluster.removal.pending.intersection(self.data.keyspace.slots());
         self.cluster.removal.pending = if self.key_count() > 0 { own } else { SlotSet::default() };
         let next = self.returned_slots().chain(self.cluster.removal.pending.iter());
-        let mut budget = REMOVED_A_STEP;
-        for slot in next.take(REMOVED_A_STEP / KEYS_A_LOOK).collect::<Vec<_>>() {
+        let mut budget = KEYS_REMOVED_PER_STEP;
+        for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_A_LOOK).collect::<Vec<_>>() {
             let keys = self.remove_from_slot(slot, budget);
             self.log_deletions(&keys);
             self.cluster.removal.removed_keys += keys.len();

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, keys};
 use crate::config::{Config, EndpointType};
 use crate::resp::Args;
@@ -58,7 +58,7 @@ impl Served {
 pub struct Demand {
     pub slot: Option<u16>,
     /// The combined traits of the commands that have keys.
-    traits: Traits,
+    traits: CombinedFlags,
 }
 
 impl Demand {
@@ -75,15 +75,15 @@ impl Demand {
         });
         if names_any {
             let flags = if moves_keys(command) { command.flags | Flags::ASKING } else { command.flags };
-            self.traits = self.traits.and(Traits::of_flags(flags));
+            self.traits = self.traits.and(CombinedFlags::of_flags(flags));
         }
         if crosses { Err(Redirect::CrossSlot) } else { Ok(self) }
     }
 
     /// Adds the write flag from `traits`, which for a script include its own declared flags.
-    pub fn with(mut self, traits: Traits) -> Demand {
+    pub fn with(mut self, traits: CombinedFlags) -> Demand {
         if traits.flags().has(Flags::WRITE) && !self.writes() {
-            self.traits = self.traits.and(Traits::of_flags(Flags::WRITE));
+            self.traits = self.traits.and(CombinedFlags::of_flags(Flags::WRITE));
         }
         self
     }
@@ -252,6 +252,6 @@ fn port(node: &Endpoint, slot: u16, routing: Routing) -> u16 {
     let uses_tls = routing.has(Routing::TLS);
     let (for_clients, port) =
         if uses_tls { (node.client_tls_port, node.tls_port) } else { (node.client_port, node.port) };
-    let core = node.cores.iter().find(|core| node.cores_use_tls == uses_tls && core.slots.contains(&slot));
+    let core = node.core_endpoints.iter().find(|core| node.core_endpoints_use_tls == uses_tls && core.slots.contains(&slot));
     core.map_or(if for_clients == 0 { port } else { for_clients }, |core| core.port)
 }

@@ -20,7 +20,7 @@ use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::{Policy, PolicyKind};
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, PauseReason};
-use crate::shard::limits::{EVICTABLE_TOLD_MS, EVICTIONS_A_COMMAND, EVICTIONS_A_TURN, OVERSHOOT_BYTES};
+use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_A_COMMAND, EVICTIONS_PER_TURN, OVERSHOOT_BYTES};
 use crate::shard::role::Role;
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
@@ -49,10 +49,10 @@ pub fn policy(config: &Config) -> Policy {
 }
 
 /// How long a shard with nothing to evict waits for other shards before it checks again.
-const OTHERS_EVICT: Duration = Duration::from_millis(1);
+const OTHER_SHARDS_POLL: Duration = Duration::from_millis(1);
 
 /// The work that remains after one turn of eviction.
-enum Left {
+enum Remaining {
     Nothing,
     /// This shard has more to evict.
     More,
@@ -64,9 +64,9 @@ enum Left {
 async fn evict_in_turns(core: Rc<Core<Shard>>) {
     loop {
         match core.with(|shard, io| shard.evict_turn(io)) {
-            Left::Nothing => return,
-            Left::More => core.tasks.turn().await,
-            Left::Others => core.tasks.sleep(OTHERS_EVICT).await,
+            Remaining::Nothing => return,
+            Remaining::More => core.tasks.turn().await,
+            Remaining::Others => core.tasks.sleep(OTHER_SHARDS_POLL).await,
         }
     }
 }
@@ -79,7 +79,7 @@ pub struct Eviction {
     /// Whether a command in this tick found memory above the limit.
     is_wanted: bool,
     /// When this shard last updated `PerShard::evictable`; 0 while that holds a guess.
-    told_ms: u64,
+    published_ms: u64,
     /// This thread's memory use when it found the node's memory full.
     bytes_when_full: i64,
     /// Clients waiting for eviction. The task runs while there are any.
@@ -119,7 +119,7 @@ impl Shard {
         if !self.above_limit() {
             return true;
         }
-        self.tell_evictable();
+        self.publish_evictable();
         if !self.can_shrink() {
             return false;
         }
@@ -142,7 +142,7 @@ impl Shard {
         // Under a volatile policy, writes of keys without a TTL must not admit each other through this guess.
         if kind != PolicyKind::NoEviction && !(kind.is_volatile() && self.above_limit()) {
             evictable.store(1, Ordering::Relaxed);
-            self.data.eviction.told_ms = 0;
+            self.data.eviction.published_ms = 0;
         }
     }
 
@@ -150,7 +150,7 @@ impl Shard {
     /// called while the `full` gate is on.
     #[cold]
     pub(in crate::shard) fn waits_for_memory(&mut self, client: &mut Client) -> bool {
-        if !self.is_full() {
+        if !self.is_memory_full() {
             return false;
         }
         self.start_evicting();
@@ -167,7 +167,7 @@ impl Shard {
     pub(in crate::shard) fn has_filled_memory(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
         let waits =
-            grown > OVERSHOOT_BYTES as i64 && self.commands.get(next).flags.has(Flags::DENYOOM) && self.is_full();
+            grown > OVERSHOOT_BYTES as i64 && self.commands.get(next).flags.has(Flags::DENYOOM) && self.is_memory_full();
         if waits {
             self.start_evicting();
         }
@@ -176,7 +176,7 @@ impl Shard {
 
     /// Returns whether memory is so far above the limit that allocating commands must wait for eviction. False during a
     /// client pause: nothing is evicted then, writers already wait, and readers should not queue up after them.
-    pub(in crate::shard) fn is_full(&mut self) -> bool {
+    pub(in crate::shard) fn is_memory_full(&mut self) -> bool {
         if self.gates.full {
             let limit = self.config.maxmemory as usize;
             let is_above = self.gates.memory_limit && self.counted_bytes() > limit.saturating_add(OVERSHOOT_BYTES);
@@ -187,7 +187,7 @@ impl Shard {
 
     /// Returns whether this shard enforces `maxmemory`. A replica normally leaves that to its primary, and the node's
     /// own files are loaded in full.
-    pub(in crate::shard) fn has_limit(&self) -> bool {
+    pub(in crate::shard) fn enforces_maxmemory(&self) -> bool {
         self.config.maxmemory > 0
             && match self.role() {
                 Role::Primary => true,
@@ -226,7 +226,7 @@ impl Shard {
     /// Evicts until memory is within the limit or this shard's share of `entries` is gone, and returns the number
     /// evicted. Locked keys are skipped, because a MULTI block that wrote them is not logged yet.
     fn evict(&mut self, entries: usize) -> usize {
-        if self.stands_still() {
+        if self.is_data_frozen() {
             return 0;
         }
         let enough = self.eviction_share(entries);
@@ -261,7 +261,7 @@ impl Shard {
     }
 
     /// Starts background eviction if memory is above the limit, even if no client sends a command.
-    pub(in crate::shard) fn meet_limit(&mut self) {
+    pub(in crate::shard) fn enforce_maxmemory(&mut self) {
         self.sample_time_above_limit();
         if self.data.policy.kind != PolicyKind::NoEviction && self.above_limit() {
             self.start_evicting();
@@ -279,13 +279,13 @@ impl Shard {
     }
 
     /// Runs one bounded step of background eviction.
-    fn evict_turn(&mut self, io: &mut ShardIo) -> Left {
-        let evicted = self.evict_aside(io);
-        self.tell_evictable();
-        if !self.is_full() {
+    fn evict_turn(&mut self, io: &mut ShardIo) -> Remaining {
+        let evicted = self.evict_in_background(io);
+        self.publish_evictable();
+        if !self.is_memory_full() {
             for socket in std::mem::take(&mut self.data.eviction.waiting) {
                 self.with_connection(socket, |shard, connection| {
-                    shard.release(&mut connection.client, PauseReason::MEMORY)
+                    shard.resume_client(&mut connection.client, PauseReason::MEMORY)
                 });
             }
             io.tick_again();
@@ -294,20 +294,20 @@ impl Shard {
         // The remaining evictable keys may be on other shards.
         self.data.eviction.is_wanted |= wanted;
         self.data.eviction.is_on =
-            self.gates.full || (wanted && (evicted > 0 || self.gates.locks || self.stands_still()));
+            self.gates.full || (wanted && (evicted > 0 || self.gates.locks || self.is_data_frozen()));
         match self.data.eviction.is_on {
-            false => Left::Nothing,
-            true if evicted > 0 => Left::More,
-            true => Left::Others,
+            false => Remaining::Nothing,
+            true if evicted > 0 => Remaining::More,
+            true => Remaining::Others,
         }
     }
 
     /// Evicts outside any command, so the changes have no author.
-    fn evict_aside(&mut self, io: &mut ShardIo) -> usize {
+    fn evict_in_background(&mut self, io: &mut ShardIo) -> usize {
         if self.data.policy.kind == PolicyKind::NoEviction {
             return 0;
         }
-        let evicted = self.evict(EVICTIONS_A_TURN);
+        let evicted = self.evict(EVICTIONS_PER_TURN);
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
@@ -315,21 +315,21 @@ impl Shard {
     }
 
     /// Publishes this shard's number of evictable keys plus objects awaiting lazy freeing.
-    fn tell_evictable(&mut self) {
-        self.data.eviction.told_ms = self.now_ms;
+    fn publish_evictable(&mut self) {
+        self.data.eviction.published_ms = self.now_ms;
         let keys = match self.data.policy.kind {
             PolicyKind::NoEviction => 0,
             kind => self.data.keyspace.evictable(kind.is_volatile()),
         };
-        self.shared.of(self.id).evictable.store(keys + self.waiting_to_be_freed(), Ordering::Relaxed);
+        self.shared.of(self.id).evictable.store(keys + self.pending_frees(), Ordering::Relaxed);
     }
 
     /// Publishes this shard's evictable count and, if memory was above the limit, asks fuller shards to evict. Runs at
     /// the end of each tick while `maxmemory` is set.
     pub(in crate::shard) fn share_eviction(&mut self, io: &mut ShardIo) {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
-        if wanted || self.now_ms.abs_diff(self.data.eviction.told_ms) >= EVICTABLE_TOLD_MS {
-            self.tell_evictable();
+        if wanted || self.now_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS {
+            self.publish_evictable();
             self.sample_time_above_limit();
         }
         if !wanted {

@@ -20,7 +20,7 @@ use crate::slots;
 use crate::transaction::locks::{Claims, Mode};
 
 /// Number of hash buckets for recent writes. With a few hundred writes awaiting a sync, fewer than 1% of reads collide.
-const PLACES: usize = 1 << 15;
+const BUCKETS: usize = 1 << 15;
 
 impl Shared {
     fn on_disk_below(&self) -> u64 {
@@ -66,9 +66,9 @@ impl Unsaved {
     /// Returns the bucket for a key hash.
     fn last(&mut self, hash: u64) -> &mut u64 {
         if self.written.is_empty() {
-            self.written.resize(PLACES, 0);
+            self.written.resize(BUCKETS, 0);
         }
-        &mut self.written[(hash >> 16) as usize % PLACES]
+        &mut self.written[(hash >> 16) as usize % BUCKETS]
     }
 
     /// Marks the batches numbered below `below` as on disk.
@@ -87,7 +87,7 @@ impl Unsaved {
 impl Shard {
     /// Records a finished command's writes, and returns whether its reply reveals data that is not on disk.
     #[inline(never)]
-    pub(in crate::shard) fn tells_of_unsaved(&mut self, call: &Call, args: &Args<'_>, changed: bool) -> bool {
+    pub(in crate::shard) fn reply_needs_fsync(&mut self, call: &Call, args: &Args<'_>, changed: bool) -> bool {
         let below = self.shared.on_disk_below();
         let (unsaved, keyspace) = (&mut self.data.unsaved, &self.data.keyspace);
         unsaved.advance(below);
@@ -110,7 +110,7 @@ impl Shard {
                 // If the keys cannot be extracted, the command failed and revealed nothing.
                 let _ = keys::for_each_key(self.commands.get(call.id), args, |index| look(hash_of(index)));
             }
-            Route::Keyless => needs_fsync = self.commands.get(call.id).tells_of_data(),
+            Route::Keyless => needs_fsync = self.commands.get(call.id).may_reveal_data(),
         }
         needs_fsync
     }
@@ -157,12 +157,12 @@ impl Shard {
     /// Takes the output that may be sent to a client now.
     pub(in crate::shard) fn take_saved_output(&mut self, client: &mut Client) -> Option<Out> {
         let (output, shared) = (&mut client.output, &self.shared);
-        if let Some(unsaved) = &output.unsaved {
+        if let Some(unsaved) = &output.awaiting_fsync {
             let is_saved = unsaved.0 <= shared.on_disk_below();
-            return output.unsaved.take_if(|_| is_saved).map(|unsaved| unsaved.1);
+            return output.awaiting_fsync.take_if(|_| is_saved).map(|unsaved| unsaved.1);
         }
         let out = std::mem::take(&mut output.ready);
-        if !std::mem::take(&mut output.tells_of_unsaved) {
+        if !std::mem::take(&mut output.reply_needs_fsync) {
             return Some(out);
         }
         // Every batch that the output can reveal is already closed, on any shard.
@@ -171,7 +171,7 @@ impl Shard {
         if number <= shared.on_disk_below() {
             return Some(out);
         }
-        output.unsaved = Some(Box::new((number, out)));
+        output.awaiting_fsync = Some(Box::new((number, out)));
         self.data.unsaved.waiting.push_back((number, client.socket));
         None
     }
@@ -185,7 +185,7 @@ impl Shard {
                 && number <= below
             {
                 self.data.unsaved.waiting.pop_front();
-                self.clients.touch_socket(socket);
+                self.clients.mark_socket_for_flush(socket);
             }
             if self.data.unsaved.waiting.is_empty() {
                 return self.set_gates();

@@ -22,7 +22,7 @@ use crate::shard::{Shard, ShardIo};
 use crate::types::{Encodings, Object};
 
 /// Number of records whose memory is prefetched together.
-const AT_ONCE: usize = 16;
+const PREFETCH_RECORDS: usize = 16;
 
 /// Largest frame scratch buffer that is kept for reuse.
 const KEEP_BYTES: usize = 1 << 20;
@@ -130,7 +130,7 @@ impl Shard {
             let garbage = self.data.keyspace.flush_all();
             self.discard(garbage);
             self.install_libraries(Libraries::default());
-            self.all_changed(io, 2 * id);
+            self.note_all_keys_changed(io, 2 * id);
         }
         self.set_loading(loading);
     }
@@ -148,10 +148,10 @@ impl Shard {
                 let delay = load.delayed_until - now;
                 tasks.spawn(async move {
                     core.tasks.sleep(delay).await;
-                    core.with(|shard, io| shard.tell_replication(io, report));
+                    core.with(|shard, io| shard.send_to_control(io, report));
                 });
             }
-            _ => self.tell_replication(io, report),
+            _ => self.send_to_control(io, report),
         }
     }
 
@@ -195,7 +195,7 @@ impl Shard {
         self.discard(garbage);
         self.data.own_expiries = OwnExpiries::default();
         self.install_libraries(load.libraries);
-        self.all_changed(io, 2 * id + 1);
+        self.note_all_keys_changed(io, 2 * id + 1);
         for database in 0..self.data.keyspace.databases() {
             self.database_changed(database);
         }
@@ -224,12 +224,12 @@ impl Shard {
     }
 
     /// Reports every key as changed to WATCH and tracking clients. `moment` must be unique per call.
-    fn all_changed(&mut self, io: &mut ShardIo, moment: u64) {
+    fn note_all_keys_changed(&mut self, io: &mut ShardIo, moment: u64) {
         for database in 0..self.data.keyspace.databases() {
             self.transactions.note_all_modified(database);
         }
         // The control executor stands in as the flush's coordinator.
-        self.tell_flush(io, (REPLICATION, moment));
+        self.announce_flush(io, (REPLICATION, moment));
     }
 }
 
@@ -259,13 +259,13 @@ fn insert_all<'a>(
     if database >= incoming.databases() {
         return Err(LoadError::Misplaced { offset: run.offset });
     }
-    let mut group: Vec<Record<'_>> = Vec::with_capacity(AT_ONCE);
-    let mut hashes: Vec<KeyHash> = Vec::with_capacity(AT_ONCE);
+    let mut group: Vec<Record<'_>> = Vec::with_capacity(PREFETCH_RECORDS);
+    let mut hashes: Vec<KeyHash> = Vec::with_capacity(PREFETCH_RECORDS);
     let mut count = 0;
     loop {
         group.clear();
         hashes.clear();
-        for record in records.by_ref().take(AT_ONCE) {
+        for record in records.by_ref().take(PREFETCH_RECORDS) {
             let record = record?;
             let hash = incoming.hash(&record.key);
             if !incoming.has_slot(hash.slot) {
@@ -294,7 +294,7 @@ fn insert(incoming: &mut Incoming, run: &Run<'_>, record: &Record<'_>, hash: Key
         let part = record.decode(run.max_string_bytes, run.encodings).map_err(|reason| run.damaged(reason))?;
         let unpack = |kind: Kind, bytes: &[u8]| rdb::unpacked(kind, bytes, run.encodings);
         let append = |whole: &mut Object| rdb::append(whole, &part, run.encodings);
-        let appended = incoming.extend(database, hash, key, unpack, append).unwrap_or(Err(Reason::PartOfAnother));
+        let appended = incoming.extend(database, hash, key, unpack, append).unwrap_or(Err(Reason::OrphanPart));
         return appended.map_err(|reason| run.damaged(reason));
     }
     let inserted = if record.kind == rdb::value::STRING {

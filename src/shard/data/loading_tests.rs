@@ -63,7 +63,7 @@ fn digest(space: &Keyspace) -> Vec<Key> {
 }
 
 #[test]
-fn every_form_of_a_string_is_what_it_was() {
+fn every_string_encoding_round_trips() {
     let space = Keyspace::new(0..SLOTS, 1, 7);
     let policy = Policy::default();
     let mut incoming = space.incoming();
@@ -94,7 +94,7 @@ fn every_form_of_a_string_is_what_it_was() {
 }
 
 #[test]
-fn what_does_not_belong_here_is_refused() {
+fn misplaced_and_duplicate_keys_are_refused() {
     let slots = SlotMap::even(2).range_of(0);
     let space = Keyspace::new(slots.clone(), 2, 7);
     let policy = Policy::default();
@@ -125,7 +125,7 @@ fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
     let mut scratch = Vec::new();
     let preamble = Preamble { databases: 2, shards: 1, keys: 0, stream_db: 0 }.encode();
     assert!(matches!(reader.next(&mut &preamble[..]), Ok(Some(FrameItem::Preamble(_)))));
-    space.begin_snapshot(Compression::None, rdb::Pieces::Whole, &policy, 0);
+    space.begin_snapshot(Compression::None, rdb::SplitMode::Whole, &policy, 0);
     loop {
         let walk = space.snapshot_some(16 << 10);
         while let Some(chunk) = space.take_chunk() {
@@ -145,7 +145,7 @@ fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
 }
 
 #[test]
-fn a_snapshot_in_frames_arrives_as_it_was() {
+fn a_framed_snapshot_round_trips() {
     let mut space = filled(30_000, 30);
     let copy = copy_by_frames(&mut space);
     assert!(digest(&copy) == digest(&space));
@@ -174,7 +174,7 @@ fn one_million() {
     overwrite(&mut space, "SET while no snapshot runs");
     for compression in [Compression::None, Compression::Lzf] {
         let started = Instant::now();
-        space.begin_snapshot(compression, rdb::Pieces::Whole, &policy, 0);
+        space.begin_snapshot(compression, rdb::SplitMode::Whole, &policy, 0);
         let begun = started.elapsed();
         let mut worst = begun;
         loop {
@@ -190,7 +190,7 @@ fn one_million() {
         per_key(&format!("writing down, {compression:?}"), KEYS, started);
         drop(space.end_snapshot());
     }
-    space.begin_snapshot(Compression::None, rdb::Pieces::Whole, &policy, 0);
+    space.begin_snapshot(Compression::None, rdb::SplitMode::Whole, &policy, 0);
     overwrite(&mut space, "SET in random order behind a cut, which writes all down");
     let mut chunks = Vec::new();
     while space.snapshot_some(1 << 20) == Walk::More {}

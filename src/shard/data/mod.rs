@@ -118,7 +118,7 @@ impl Data {
                 keys = keys.with_borrowed(borrowed);
             }
             if let (Some(hash), Route::One(index)) = (call.hash, route) {
-                keys.know(args.get(index.into()), hash);
+                keys.hint_hash(args.get(index.into()), hash);
             }
             let mut ctx = Ctx {
                 keys,
@@ -135,8 +135,8 @@ impl Data {
         };
         self.changes += dirty;
         let mut changed = dirty > 0;
-        if self.keyspace.has_strays() {
-            (outcome, changed) = (Err(self.went_astray(args)), false);
+        if self.keyspace.take_had_strays() {
+            (outcome, changed) = (Err(self.fail_on_unlocked_keys(args)), false);
         }
         if logs {
             self.log_write(call.database, args, changed);
@@ -147,9 +147,9 @@ impl Data {
     /// Fails a command that touched keys it had not locked. Its changes to them are already undone, and its other
     /// changes are not propagated.
     #[cold]
-    fn went_astray(&mut self, args: &Args<'_>) -> Error {
+    fn fail_on_unlocked_keys(&mut self, args: &Args<'_>) -> Error {
         error!("'{}' was stopped, as it touched keys that are not locked for it", args.get(0).escape_ascii());
-        (self.blocking.block, self.blocking.again) = (None, None);
+        (self.blocking.block, self.blocking.retry_args) = (None, None);
         Error::text("ERR internal error: the command touched keys that are not locked for it")
     }
 
@@ -208,7 +208,7 @@ fn encodings(config: &Config) -> Encodings {
     Encodings {
         hash: hash::Limits { max_fields, max_bytes },
         list: list::encoding::Limit::from_directive(config.list_max_listpack_size),
-        list_plain_ends: list::PlainEnds::from_directive(config.list_compress_depth),
+        list_compress_depth: list::CompressDepth::from_directive(config.list_compress_depth),
         zset: zset::compact::Limits { entries, value },
         set: set::compact::Limits {
             intset_entries: size(config.set_max_intset_entries).min(MAX_COMPACT_BYTES / size_of::<i64>()),
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compact_forms_fit_an_entry_whatever_the_directives_say() {
+    fn compact_encodings_fit_an_entry_for_any_configuration() {
         let mut most = Config::default();
         most.hash_max_listpack_entries = u64::MAX;
         most.hash_max_listpack_value = u64::MAX;

@@ -17,17 +17,17 @@ use crate::shard::limits::OWN_EXPIRIES;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::transaction::checkout::{for_each_claim, lock_key};
 use crate::transaction::locks::Mode;
-use crate::transaction::waiters::Name;
+use crate::transaction::waiters::KeyId;
 
 /// Keys that moved to another shard, with their deadlines.
-pub type MovedExpiries = Vec<(Name, u64)>;
+pub type MovedExpiries = Vec<(KeyId, u64)>;
 
 #[derive(Default)]
 pub struct OwnExpiries {
-    times: BTreeMap<Name, u64>,
-    by_time: BTreeSet<(u64, Name)>,
+    times: BTreeMap<KeyId, u64>,
+    by_time: BTreeSet<(u64, KeyId)>,
     /// Deadline updates not yet sent to the shards that own the keys.
-    untold: Vec<(Name, Option<u64>)>,
+    unsent: Vec<(KeyId, Option<u64>)>,
 }
 
 impl OwnExpiries {
@@ -35,7 +35,7 @@ impl OwnExpiries {
         self.times.len()
     }
 
-    fn note(&mut self, name: Name, at_ms: Option<u64>) {
+    fn note(&mut self, name: KeyId, at_ms: Option<u64>) {
         if let Some(before) = self.times.remove(&name) {
             self.by_time.remove(&(before, name));
         }
@@ -51,14 +51,14 @@ impl OwnExpiries {
         self.by_time.clear();
         for (name, at_ms) in std::mem::take(&mut self.times) {
             if let Some(db) = place(name.db) {
-                self.note(Name { db, ..name }, Some(at_ms));
+                self.note(KeyId { db, ..name }, Some(at_ms));
             }
         }
     }
 
     /// Returns the keys in these slots, with their deadlines.
-    pub fn in_slots(&self, slots: &Range<u16>) -> impl Iterator<Item = (Name, u64)> {
-        let first = |slot| Name { slot, db: 0, hash: 0 };
+    pub fn in_slots(&self, slots: &Range<u16>) -> impl Iterator<Item = (KeyId, u64)> {
+        let first = |slot| KeyId { slot, db: 0, hash: 0 };
         self.times.range(first(slots.start)..first(slots.end)).map(|(name, at_ms)| (*name, *at_ms))
     }
 
@@ -70,17 +70,17 @@ impl OwnExpiries {
     }
 
     /// Adds keys that moved here from another shard.
-    pub fn take_in(&mut self, keys: MovedExpiries) {
+    pub fn insert_moved(&mut self, keys: MovedExpiries) {
         keys.into_iter().for_each(|(name, at_ms)| self.note(name, Some(at_ms)));
     }
 
     /// Returns whether all deadline updates have been sent.
-    pub fn are_told(&self) -> bool {
-        self.untold.is_empty()
+    pub fn are_all_sent(&self) -> bool {
+        self.unsent.is_empty()
     }
 
     /// Returns the first key whose deadline has passed.
-    fn first_due(&self, now_ms: u64) -> Option<(u64, Name)> {
+    fn first_due(&self, now_ms: u64) -> Option<(u64, KeyId)> {
         self.by_time.first().copied().filter(|(at_ms, _)| *at_ms < now_ms)
     }
 }
@@ -93,20 +93,20 @@ impl Shard {
             if !changes || db >= self.data.keyspace.databases() {
                 return;
             }
-            let name = Name::new(db, self.data.keyspace.hasher().hash(key));
+            let name = KeyId::new(db, self.data.keyspace.hasher().hash(key));
             let at_ms = self.data.view(db, self.now_ms, call.visiting).expire_at_ms(key).flatten();
-            self.data.own_expiries.untold.push((name, at_ms));
+            self.data.own_expiries.unsent.push((name, at_ms));
         });
     }
 
     /// Sends the recorded deadlines to the shards that own the keys.
-    pub(in crate::shard) fn tell_own_expiries(&mut self, io: &mut ShardIo) {
-        for (name, at_ms) in std::mem::take(&mut self.data.own_expiries.untold) {
-            self.notify(io, self.slots.core_of(name.slot), Notice::OwnExpiry { name, at_ms });
+    pub(in crate::shard) fn send_own_expiries(&mut self, io: &mut ShardIo) {
+        for (name, at_ms) in std::mem::take(&mut self.data.own_expiries.unsent) {
+            self.notify(io, self.slots.shard_of(name.slot), Notice::OwnExpiry { name, at_ms });
         }
     }
 
-    pub(in crate::shard) fn note_own_expiry(&mut self, name: Name, at_ms: Option<u64>) {
+    pub(in crate::shard) fn note_own_expiry(&mut self, name: KeyId, at_ms: Option<u64>) {
         self.data.own_expiries.note(name, at_ms);
     }
 

@@ -21,7 +21,7 @@ use tracing::warn;
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::rdb::frame::{Contents, FrameEncoder};
-use crate::rdb::{Compression, Pieces};
+use crate::rdb::{Compression, SplitMode};
 use crate::runtime::task::{Receiver, Sender};
 use crate::runtime::{Core, REPLICATION};
 use crate::shard::control::Control;
@@ -46,10 +46,10 @@ const IDLE: Duration = Duration::from_millis(10);
 const MAX_REST: Duration = Duration::from_millis(1);
 
 /// Queued bytes at which the snapshot stops sleeping, because writers are outrunning it.
-const RESTLESS_BYTES: usize = BACKLOG_BYTES / 4;
+const FULL_SPEED_BYTES: usize = BACKLOG_BYTES / 4;
 
 /// How long writers wait for a consumer that makes no progress.
-const PATIENCE_MS: u64 = 300;
+const CONSUMER_STALL_MS: u64 = 300;
 
 /// State of the snapshot being sent.
 struct Sending {
@@ -120,8 +120,8 @@ impl Shard {
         }
         self.end_snapshot();
         let (compression, pieces, encoder) = match format {
-            SnapshotFormat::Rdb => (Compression::from_directive(self.config.rdbcompression), Pieces::Whole, None),
-            SnapshotFormat::Frames => (Compression::None, Pieces::Parts, Some(FrameEncoder::new())),
+            SnapshotFormat::Rdb => (Compression::from_directive(self.config.rdbcompression), SplitMode::Whole, None),
+            SnapshotFormat::Frames => (Compression::None, SplitMode::Parts, Some(FrameEncoder::new())),
         };
         self.data.keyspace.begin_snapshot(compression, pieces, &self.data.policy, self.now_ms);
         self.data.snapshots.sending = Some(Sending {
@@ -191,7 +191,7 @@ impl Shard {
         let delay = key_delay(self.config.rdb_key_save_delay, chunk.records, self.shards());
         self.send_chunk(io, chunk);
         self.count_snapshot();
-        if self.gates.behind {
+        if self.gates.log_backpressure {
             // Throttled writers may be able to resume.
             io.tick_again();
         }
@@ -200,7 +200,7 @@ impl Shard {
 
     /// Decides whether the snapshot sleeps before its next turn.
     fn next_turn(&mut self) -> Turn {
-        let is_ahead = self.data.keyspace.queued_bytes() < RESTLESS_BYTES && !self.gates.behind;
+        let is_ahead = self.data.keyspace.queued_bytes() < FULL_SPEED_BYTES && !self.gates.log_backpressure;
         let idle = self.metrics.idle_nanoseconds();
         if is_ahead && idle < IDLE.as_nanos() as u64 { Turn::AfterRest } else { Turn::Again }
     }
@@ -244,23 +244,23 @@ impl Shard {
 
     /// Throttles writers, or abandons the snapshot, if its queue is too long. Runs at the end of each tick during a
     /// snapshot.
-    pub(in crate::shard) fn tend_snapshot(&mut self, io: &mut ShardIo) {
+    pub(in crate::shard) fn check_snapshot_backlog(&mut self, io: &mut ShardIo) {
         if !self.data.keyspace.snapshot_backlogged() {
             return;
         }
         let queued = self.data.keyspace.queued_bytes();
         let limit = self.config.client_output_buffer_limit.replica.hard_bytes / self.shared.active_shards() as u64;
         if limit > 0 && queued as u64 > limit {
-            self.give_up_snapshot(io);
+            self.abandon_snapshot(io);
         } else if self.snapshot_holds_writers() {
-            self.gates.behind = true;
+            self.gates.log_backpressure = true;
         }
     }
 
     /// Returns whether throttled writers must keep waiting for the snapshot.
     pub(super) fn snapshot_holds_writers(&self) -> bool {
         let Some(sending) = &self.data.snapshots.sending else { return false };
-        let patient = self.now_ms.saturating_sub(sending.granted_ms) < PATIENCE_MS;
+        let patient = self.now_ms.saturating_sub(sending.granted_ms) < CONSUMER_STALL_MS;
         patient && self.data.keyspace.queued_bytes() >= BACKLOG_BYTES - BACKLOG_BYTES / 8
     }
 
@@ -276,7 +276,7 @@ impl Shard {
     }
 
     #[cold]
-    fn give_up_snapshot(&mut self, io: &mut ShardIo) {
+    fn abandon_snapshot(&mut self, io: &mut ShardIo) {
         let Some(sending) = &self.data.snapshots.sending else { return };
         let id = sending.id;
         warn!(
@@ -284,7 +284,7 @@ impl Shard {
              Replicas will request a new one; raise the limit if they receive snapshots slowly."
         );
         self.abort_snapshot(id);
-        self.tell_replication(io, Control::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
+        self.send_to_control(io, Control::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::base::{clock, memory};
 use crate::keyspace::{Compaction, Garbage};
 use crate::runtime::Core;
-use crate::shard::limits::{COMPACT_A_TURN, FREE_A_TURN};
+use crate::shard::limits::{COMPACT_PER_TURN, FREE_PER_TURN};
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
@@ -23,7 +23,7 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 const GIVE_BACK_BYTES: i64 = 16 * 1024 * 1024;
 
 /// Entries examined per expiry turn, for each step of `active-expire-effort`.
-const EXPIRE_A_TURN: usize = 256;
+const EXPIRE_PER_TURN: usize = 256;
 /// Percentage of an executor's time that active expiry may use. As in Redis: 25, plus 2 for each further step of
 /// effort.
 const EXPIRE_PERCENT: u32 = 25;
@@ -40,7 +40,7 @@ pub struct Upkeep {
     /// This thread's peak memory use since free pages were last released.
     pub highest_bytes: i64,
     /// Whether DEBUG SET-ACTIVE-EXPIRE 0 has disabled active expiry.
-    pub leaves_expired: bool,
+    pub active_expiry_disabled: bool,
 }
 
 impl Upkeep {
@@ -52,13 +52,13 @@ impl Upkeep {
 
 /// Starts the background tasks of a shard.
 pub fn start(core: &Rc<Core<Shard>>) {
-    lazy_free::open();
-    core.tasks.spawn(tend(core.clone()));
+    lazy_free::enable();
+    core.tasks.spawn(run_periodic_work(core.clone()));
 }
 
 /// Runs active expiry `hz` times per second within a bounded time share, and housekeeping when due. One task does both,
 /// so that an idle executor wakes only once.
-async fn tend(core: Rc<Core<Shard>>) {
+async fn run_periodic_work(core: Rc<Core<Shard>>) {
     let mut last_housekeeping = Instant::now();
     loop {
         // Allowing 10% early avoids every second wake-up at the default `hz`.
@@ -75,7 +75,7 @@ async fn tend(core: Rc<Core<Shard>>) {
         let share = interval * (EXPIRE_PERCENT + 2 * (effort - 1)) / 100;
         let started = Instant::now();
         loop {
-            let more = core.with(|shard, io| shard.expire_some(io, clock::unix_ms(), EXPIRE_A_TURN * effort as usize));
+            let more = core.with(|shard, io| shard.expire_some(io, clock::unix_ms(), EXPIRE_PER_TURN * effort as usize));
             if !more {
                 break;
             }
@@ -100,7 +100,7 @@ async fn free(core: Rc<Core<Shard>>) {
 /// Moves entries out of mostly empty pages, a few per turn.
 async fn compact(core: Rc<Core<Shard>>) {
     let mut walk = Compaction::default();
-    while core.with(|shard, _| shard.data.keyspace.compact_some(&mut walk, COMPACT_A_TURN)) {
+    while core.with(|shard, _| shard.data.keyspace.compact_some(&mut walk, COMPACT_PER_TURN)) {
         core.tasks.turn().await;
     }
     core.with(|shard, io| shard.end_compaction(io, &walk));
@@ -114,17 +114,17 @@ impl Shard {
         self.shared.of(self.id).changes.store(self.data.changes, Ordering::Relaxed);
         memory::peak_bytes();
         // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
-        self.clients.shed();
+        self.clients.trim_spare_buffers();
         self.batches.shed();
-        io.shed_mailboxes();
+        io.free_idle_mailboxes();
         self.give_back_memory();
         self.sweep_clients(io);
         self.find_hung_up(io);
-        self.tend_tracking();
+        self.maintain_tracking_table();
         self.check_tls_files();
         self.note_importing();
         self.scripts.tend();
-        self.migrate_pool.tend(io);
+        self.migrate_pool.close_timed_out_links(io);
         self.set_timer();
         // The clients that the sweep flagged are handled in the next tick.
         io.tick_again();
@@ -133,7 +133,7 @@ impl Shard {
     /// Compacts the data and makes the allocator release its free pages once enough has been freed. The allocator would
     /// otherwise delay that.
     pub(in crate::shard) fn give_back_memory(&mut self) {
-        let used = self.mark_memory();
+        let used = self.update_peak_memory();
         let enough = (GIVE_BACK_BYTES / self.shards() as i64).max(used / 4);
         let is_quiet = self.data.upkeep.garbage.is_empty() && lazy_free::is_empty();
         // Memory freed after a running compaction has passed it is left for the next one.
@@ -166,7 +166,7 @@ impl Shard {
     }
 
     /// Updates the peak memory use and returns the current use.
-    fn mark_memory(&mut self) -> i64 {
+    fn update_peak_memory(&mut self) -> i64 {
         let used = memory::thread_bytes();
         self.data.upkeep.highest_bytes = self.data.upkeep.highest_bytes.max(used);
         used
@@ -174,7 +174,7 @@ impl Shard {
 
     /// Runs one bounded step of active expiry. Returns whether there is more to do now.
     pub(in crate::shard) fn expire_some(&mut self, io: &mut ShardIo, now_ms: u64, entries: usize) -> bool {
-        if self.stands_still() || self.data.upkeep.leaves_expired {
+        if self.is_data_frozen() || self.data.upkeep.active_expiry_disabled {
             return false;
         }
         if self.role().is_replica() {
@@ -195,7 +195,7 @@ impl Shard {
     /// Queues a dropped table for incremental freeing.
     pub(in crate::shard) fn discard(&mut self, garbage: Garbage) {
         // Memory use may have grown since the last housekeeping round.
-        self.mark_memory();
+        self.update_peak_memory();
         self.data.upkeep.garbage.push_back(garbage);
         self.free_in_background();
     }
@@ -214,19 +214,19 @@ impl Shard {
 
     fn free_some(&mut self) -> bool {
         // Large objects in the garbage move to the lazy-free queue, and still count as pending.
-        let before = self.waiting_to_be_freed();
+        let before = self.pending_frees();
         if let Some(garbage) = self.data.upkeep.garbage.front_mut()
-            && !garbage.drop_some(FREE_A_TURN)
+            && !garbage.drop_some(FREE_PER_TURN)
         {
             self.data.upkeep.garbage.pop_front();
         }
-        self.data.upkeep.is_freeing = lazy_free::free_some(FREE_A_TURN) || !self.data.upkeep.garbage.is_empty();
-        self.metrics.stats.counters.lazyfreed_objects += (before - self.waiting_to_be_freed()) as u64;
+        self.data.upkeep.is_freeing = lazy_free::free_some(FREE_PER_TURN) || !self.data.upkeep.garbage.is_empty();
+        self.metrics.stats.counters.lazyfreed_objects += (before - self.pending_frees()) as u64;
         self.data.upkeep.is_freeing
     }
 
     /// Returns the number of keys and objects waiting to be freed.
-    pub(in crate::shard) fn waiting_to_be_freed(&self) -> usize {
+    pub(in crate::shard) fn pending_frees(&self) -> usize {
         self.data.upkeep.garbage.iter().map(Garbage::entries).sum::<usize>() + lazy_free::len()
     }
 }

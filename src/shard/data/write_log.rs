@@ -22,7 +22,7 @@ impl Data {
         }
         match self.propagation.form() {
             Propagated::Verbatim => self.log.enter(1, |batch| batch.command(database, args)),
-            Propagated::Instead => {
+            Propagated::Rewritten => {
                 let (commands, count) = self.propagation.commands();
                 self.log.enter(count, |batch| batch.append(database, commands));
             }
@@ -50,14 +50,14 @@ impl Data {
     /// Sets whether a slot migration needs the log.
     pub fn log_for_export(&mut self, on: bool) {
         self.logs_for_export = on;
-        self.turn_log(self.logs_for_stream);
+        self.log_for_stream(self.logs_for_stream);
     }
 
     /// Sets whether replicas or files need the log.
-    pub fn turn_log(&mut self, on: bool) {
+    pub fn log_for_stream(&mut self, on: bool) {
         self.logs_for_stream = on;
         let on = on || self.logs_for_export;
-        self.log.turn(on);
+        self.log.set_enabled(on);
         self.keyspace.log_removals(on);
     }
 
@@ -128,16 +128,16 @@ impl Shard {
         io.post(REPLICATION, Message::Log(batch));
         // Send the batch before the replies, so that replicas get the write before its client can read from them.
         io.flush_messages();
-        if self.shared.sequencer.is_behind() {
-            self.gates.behind = true;
+        if self.shared.sequencer.must_pause_writers() {
+            self.gates.log_backpressure = true;
         }
     }
 
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
     pub(in crate::shard) fn is_log_behind(&mut self) -> bool {
-        if self.gates.behind {
-            self.gates.behind = self.shared.sequencer.wait_on() || self.snapshot_holds_writers();
+        if self.gates.log_backpressure {
+            self.gates.log_backpressure = self.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
         }
-        self.gates.behind
+        self.gates.log_backpressure
     }
 }

@@ -3,7 +3,7 @@
 //! It has no socket. The control executor sends it commands only when everything before them has been applied, and
 //! continues when the virtual client reports that it is done.
 
-use crate::net::Ends;
+use crate::net::Endpoints;
 use crate::resp::Out;
 use crate::runtime::SocketId;
 use crate::session::Session;
@@ -25,8 +25,8 @@ impl Shard {
         let socket = *self.replication.applier.socket.get_or_insert_with(|| io.reserve());
         if self.clients.get_mut(socket).is_none() {
             let mut client =
-                Client::new(0, socket, Ends { peer: None, local: None }, None, Session::internal(), self.now_ms);
-            client.session.modes.applies = true;
+                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), self.now_ms);
+            client.session.modes.from_primary = true;
             self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         }
         self.replication.applier.is_busy = true;
@@ -40,19 +40,19 @@ impl Shard {
     /// Drops the virtual client when the stream ends. The next stream starts with a new client in database 0.
     pub fn forget_applier(&mut self, io: &mut ShardIo) {
         if let Some(socket) = self.replication.applier.socket {
-            self.forget(io, socket);
+            self.remove_connection(io, socket);
         }
     }
 
     /// Reports the virtual client's errors, and its completion, to the control executor.
-    pub(in crate::shard) fn tend_applying(&mut self, io: &mut ShardIo, connection: &mut Connection) {
+    pub(in crate::shard) fn report_apply_progress(&mut self, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
         for error in errors(&client.output.ready) {
             // Cross-shard commands finish one per tick. All errors of a block are reported under its last command.
             let command =
                 client.traffic.last_command.map_or_else(String::new, |id| self.commands.full_name(id).to_owned());
             let error = error.to_vec();
-            self.tell_replication(io, Control::ApplyFailed { command, error });
+            self.send_to_control(io, Control::ApplyFailed { command, error });
         }
         client.output.ready.clear();
         // This runs again when the client finishes, because its last wait ends by resuming it.
@@ -61,7 +61,7 @@ impl Shard {
             && input.bytes.is_empty()
             && input.parser.is_idle();
         if idle && std::mem::take(&mut self.replication.applier.is_busy) {
-            self.tell_replication(io, Control::Applied);
+            self.send_to_control(io, Control::Applied);
         }
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_an_error_behind_a_large_value() {
+    fn finds_an_error_after_a_large_value() {
         let mut out = Out::default();
         let mut writer = Writer::new(&mut out, Proto::Resp2);
         writer.bulk_shared(&vec![b'v'; 2 * ATTACH_MIN_BYTES].into());

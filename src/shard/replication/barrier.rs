@@ -8,19 +8,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::commands::Error;
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::runtime::{Core, SocketId};
 use crate::shard::control::Control;
 use crate::shard::fanout::on_all;
 use crate::shard::limits::BUSY_RETRY;
-use crate::shard::orders::CutFigures;
+use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
 use crate::shard::{Hold, Shard, ShardIo};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 
 /// The socket id for work that no client requested.
-pub const NOBODY: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
+pub const NO_CLIENT: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
 /// What the control executor has every shard do at the barrier.
 pub enum BarrierWork {
@@ -29,7 +29,7 @@ pub enum BarrierWork {
         id: u64,
         format: SnapshotFormat,
         logs: bool,
-        figures: Arc<CutFigures>,
+        stats: Arc<CutStats>,
     },
     TurnLogOff,
     /// Set whether a slot migration needs the log.
@@ -75,7 +75,7 @@ impl Shard {
             let Some(lock) = locked else { return };
             let number = run_at_barrier(&core, move |shard, io| shard.at_barrier(io, &work)).await;
             core.with(|shard, io| {
-                shard.tell_replication(io, Control::BarrierPassed { number });
+                shard.send_to_control(io, Control::BarrierPassed { number });
                 if let Ok(lock) = lock {
                     shard.end_transaction(io, lock);
                 }
@@ -97,7 +97,7 @@ pub async fn lock_all(core: &Rc<Core<Shard>>) -> Option<usize> {
 
 async fn lock_all_unless_busy(core: &Rc<Core<Shard>>) -> Option<Result<usize, Error>> {
     let (sender, receiver) = core.tasks.oneshot();
-    core.with(|shard, io| shard.lock_all(io, NOBODY, Mode::Exclusive, Traits::default(), sender));
+    core.with(|shard, io| shard.lock_all(io, NO_CLIENT, Mode::Exclusive, CombinedFlags::default(), sender));
     receiver.await
 }
 

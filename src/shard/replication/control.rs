@@ -15,7 +15,7 @@ use crate::resp::{Out, OwnedArgs, Proto};
 use crate::runtime::Links;
 use crate::shard::Message;
 use crate::shard::fanout::Answer;
-use crate::shard::slot_moves::Hindrance;
+use crate::shard::slot_moves::Obstacle;
 use crate::slots::{SlotMap, SlotSet};
 use crate::transaction::waiters::Waiter;
 
@@ -90,7 +90,7 @@ pub enum ClusterControl {
     /// Answered when all shards have applied the effect of the sender's earlier commands.
     AwaitTopology(Answer<()>),
     /// The sender has applied the topology that it was sent.
-    TopologyTaken,
+    TopologyApplied,
     /// The slots in which the sender has keys.
     UsedSlots(SlotSet),
     /// DEBUG SLEEP: the cluster bus stalls like the rest of the node.
@@ -107,7 +107,7 @@ pub enum Control {
     /// Requests the replication status, for INFO and similar commands.
     Status(Answer<Status>),
     /// CONFIG RESETSTAT.
-    ResetFigures(Answer<()>),
+    ResetStats(Answer<()>),
     /// The configuration has changed.
     Configure { config: Arc<Config>, answer: Answer<()> },
     /// Closes the links with these client IDs, and answers with their number.
@@ -127,7 +127,7 @@ pub enum Control {
 
     /// FLUSHALL has run, leaving the node's change count at `changes`. Answered when `dump.rdb` cannot bring the keys
     /// back.
-    Emptied { changes: u64, answer: Answer<Result<(), Error>> },
+    FlushedAll { changes: u64, answer: Answer<Result<(), Error>> },
     /// Answered when the append-only file has the batches below `number` on disk.
     SyncLog { number: u64, answer: Answer<Result<(), Error>> },
     /// Checks that an append-only file can be created in `dir`. The error text is meant for the operator.
@@ -156,7 +156,7 @@ pub enum Control {
     BarrierPassed { number: u64 },
 
     /// Pauses the primary's stream so that slots can move between shards. Answers with the obstacle, if there is one.
-    RestStream(Answer<Option<Hindrance>>),
+    PauseStream(Answer<Option<Obstacle>>),
     /// All shards use this slot map.
     SlotsMoved { slots: SlotMap, answer: Answer<()> },
     /// The node has new shards, which own no slots in this map. `cpus` is the control executor's new affinity, if

@@ -19,7 +19,7 @@ pub struct LateReads {
     /// The executor's park count at the last check.
     sleeps: u64,
     /// Number of reads in this tick.
-    came: usize,
+    reads_this_tick: usize,
     /// Whether the next read must check the stream, or wait with the reads that did.
     due: bool,
     /// Clients waiting for the outstanding answer.
@@ -33,24 +33,24 @@ pub struct LateReads {
 impl Shard {
     /// Suspends the check while waiting clients resume at the start of a tick: a busy stream always has more input, so
     /// they must not check again. Returns whether new reads in this tick must check.
-    pub(in crate::shard) fn rest_late_reads(&mut self, io: &ShardIo) -> bool {
+    pub(in crate::shard) fn suspend_stream_check(&mut self, io: &ShardIo) -> bool {
         let is_replica = self.role().is_replica();
         let reads = &mut self.replication.late_reads;
         (reads.due, reads.asked_now) = (false, false);
         let slept = std::mem::replace(&mut reads.sleeps, io.counters.parks) != io.counters.parks;
-        let is_busy = reads.came > 1 && !slept;
+        let is_busy = reads.reads_this_tick > 1 && !slept;
         is_replica && (!is_busy || !reads.waiting.is_empty())
     }
 
     /// Sets whether the new reads of this tick must check the stream.
-    pub(in crate::shard) fn expect_late_reads(&mut self, due: bool) {
-        (self.replication.late_reads.due, self.replication.late_reads.came) = (due, 0);
+    pub(in crate::shard) fn set_stream_check(&mut self, due: bool) {
+        (self.replication.late_reads.due, self.replication.late_reads.reads_this_tick) = (due, 0);
     }
 
     /// Parks the client and returns true if its read must wait for stream input that has already arrived.
     pub(in crate::shard) fn waits_for_stream(&mut self, io: &mut ShardIo, client: &mut Client) -> bool {
-        self.replication.late_reads.came += 1;
-        if !self.replication.late_reads.due || client.session.modes.applies {
+        self.replication.late_reads.reads_this_tick += 1;
+        if !self.replication.late_reads.due || client.session.modes.from_primary {
             return false;
         }
         if self.replication.late_reads.waiting.is_empty() {
@@ -69,7 +69,7 @@ impl Shard {
 
     fn ask_for_stream(&mut self, io: &mut ShardIo) {
         self.replication.late_reads.asked_now = true;
-        self.tell_replication(io, Control::LateReads { shard: self.id });
+        self.send_to_control(io, Control::LateReads { shard: self.id });
     }
 
     /// Resumes waiting reads, because the stream input that preceded the request has arrived here.
@@ -82,7 +82,7 @@ impl Shard {
         }
         for socket in waited {
             self.with_connection(socket, |shard, connection| {
-                shard.release(&mut connection.client, PauseReason::STREAM)
+                shard.resume_client(&mut connection.client, PauseReason::STREAM)
             });
         }
         io.tick_again();

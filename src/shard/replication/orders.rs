@@ -22,7 +22,7 @@ pub enum Order {
     /// Pause writes for a shutdown that cannot wait for a barrier.
     HoldWritesForShutdown,
     /// Wakes the shard to recheck whatever it is waiting for.
-    LookAgain,
+    Wake,
     /// Sets whether the link to the primary is up and the data is in sync.
     LinkIsUp(bool),
     /// Resume the reads that waited for the primary's stream.
@@ -71,7 +71,7 @@ pub enum Order {
 }
 
 /// Statistics of the data at a snapshot's cut, summed over all shards.
-pub struct CutFigures {
+pub struct CutStats {
     /// For each database, the number of keys and of keys with an expiry.
     pub databases: Vec<(AtomicU64, AtomicU64)>,
     /// Changes since the process started.
@@ -80,9 +80,9 @@ pub struct CutFigures {
     pub libraries: OnceLock<Vec<Bytes>>,
 }
 
-impl CutFigures {
-    pub fn new(databases: usize) -> CutFigures {
-        CutFigures {
+impl CutStats {
+    pub fn new(databases: usize) -> CutStats {
+        CutStats {
             databases: (0..databases).map(|_| Default::default()).collect(),
             changes: AtomicU64::new(0),
             libraries: OnceLock::new(),
@@ -103,7 +103,7 @@ impl Shard {
             Order::HoldWritesForShutdown => self.hold_writes(Hold::Shutdown, true),
             Order::ShutDown => self.shut_down(io),
             // The shard rechecks after every message anyway.
-            Order::LookAgain => {}
+            Order::Wake => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.release_late_reads(io),
             Order::MoreIsOnDisk => self.release_saved(),
@@ -117,29 +117,29 @@ impl Shard {
             Order::FindUsedSlots => {
                 let used =
                     self.data.keyspace.slots().iter().filter(|slot| self.data.keyspace.has_keys_in(*slot)).collect();
-                self.tell_replication(io, Control::Cluster(ClusterControl::UsedSlots(used)));
+                self.send_to_control(io, Control::Cluster(ClusterControl::UsedSlots(used)));
             }
             Order::Migration(order) => self.on_migration_order(order),
             Order::Topology(topology) => {
                 self.take_topology(io, topology);
-                self.tell_replication(io, Control::Cluster(ClusterControl::TopologyTaken));
+                self.send_to_control(io, Control::Cluster(ClusterControl::TopologyApplied));
             }
             Order::DropSlots(slots) => self.begin_removal(io, &slots),
             Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
             Order::WaitBegun { who, number } => self.note_wait(io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
-            Order::ChangeRole { target, reports } => self.begin_change(target, reports),
+            Order::ChangeRole { target, reports } => self.begin_role_change(target, reports),
             Order::PassBarrier(work) => self.pass_barrier(work),
             Order::AbortSnapshot { id } => self.abort_snapshot(id),
             Order::GrantSnapshot { id, bytes } => self.grant_snapshot(id, bytes),
             Order::LookForSentinels => {
                 let sentinels = self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
-                self.tell_replication(io, Control::SentinelsFound(sentinels > 0));
+                self.send_to_control(io, Control::SentinelsFound(sentinels > 0));
             }
             Order::CountKeys { id } => {
                 let keys = self.key_count();
                 let expired = self.data.keyspace.estimate_due(crate::base::clock::unix_ms());
-                self.tell_replication(io, Control::KeysCounted { id, keys, expired });
+                self.send_to_control(io, Control::KeysCounted { id, keys, expired });
             }
             Order::Load { id, parcel } => self.on_parcel(io, id, &parcel),
         }
@@ -148,9 +148,9 @@ impl Shard {
     /// Runs this shard's part of a barrier, while all shards are locked.
     pub(super) fn at_barrier(&mut self, io: &mut ShardIo, work: &BarrierWork) {
         match *work {
-            BarrierWork::BeginSnapshot { id, format, logs, ref figures } => {
+            BarrierWork::BeginSnapshot { id, format, logs, stats: ref figures } => {
                 if logs && !self.role().is_replica() {
-                    self.data.turn_log(true);
+                    self.data.log_for_stream(true);
                 }
                 self.count_keys(&figures.databases);
                 figures.changes.fetch_add(self.data.changes, Ordering::Relaxed);
@@ -158,7 +158,7 @@ impl Shard {
                 self.begin_snapshot(id, format);
             }
             BarrierWork::LogForExport(on) => self.data.log_for_export(on && !self.role().is_replica()),
-            BarrierWork::TurnLogOff => self.data.turn_log(false),
+            BarrierWork::TurnLogOff => self.data.log_for_stream(false),
             BarrierWork::HoldWrites { why, hold } => self.hold_writes(why, hold),
             BarrierWork::BeginLoading { id, mode, flushes } => self.begin_loading(io, id, mode, flushes),
             BarrierWork::FinishLoading { id } => {

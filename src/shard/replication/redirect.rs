@@ -26,11 +26,11 @@ impl Shard {
             self.pauses.hold(client);
             return Some(Step::Wait);
         }
-        Some(self.send_elsewhere(io, client, id, &error))
+        Some(self.reject_with_redirect(io, client, id, &error))
     }
 
     /// Refuses a command with a redirection.
-    pub(in crate::shard) fn send_elsewhere(
+    pub(in crate::shard) fn reject_with_redirect(
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
@@ -52,7 +52,7 @@ impl Shard {
     /// becoming, a replica.
     pub(in crate::shard) fn redirect_error(&self, client: &Client, flags: Flags) -> Option<Error> {
         let needs_primary = flags.has(Flags::WRITE) || flags.has(Flags::READONLY) && !client.session.read_only;
-        if !client.about.follows_redirects || !needs_primary || self.gates.cluster {
+        if !client.identity.follows_redirects || !needs_primary || self.gates.cluster {
             return None;
         }
         let primary = self.replication.primary.as_ref().or(self.config.replicaof.as_ref())?;

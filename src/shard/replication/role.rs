@@ -65,7 +65,7 @@ impl Shard {
             self.unblock_all(io);
         }
         self.data.log_for_export(false);
-        self.data.turn_log(false);
+        self.data.log_for_stream(false);
         self.set_role(Role::Replica { link_up: false });
     }
 
@@ -73,7 +73,7 @@ impl Shard {
     pub fn become_primary(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
         self.data.own_expiries = OwnExpiries::default();
-        self.data.turn_log(logs);
+        self.data.log_for_stream(logs);
         self.set_role(Role::Primary);
     }
 
@@ -81,7 +81,7 @@ impl Shard {
     pub fn begin_serving(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
         let role = Role::of(&self.config);
-        self.data.turn_log(logs && role == Role::Primary);
+        self.data.log_for_stream(logs && role == Role::Primary);
         self.set_role(role);
         self.set_loading(Loading::No);
     }
@@ -109,17 +109,17 @@ impl Shard {
             let is_replica = if role == Role::Restoring { Role::of(&self.config) } else { role }.is_replica();
             logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
         }
-        self.rest_expiry_mode();
+        self.reset_expiry_mode();
         self.set_gates();
         self.lock_for_removal();
         self.release_awaiting_role();
         // A replica may hold more than its own `maxmemory`, which applies from here on.
-        self.meet_limit();
+        self.enforce_maxmemory();
     }
 
     /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
     /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
-    pub(in crate::shard) fn rest_expiry_mode(&mut self) {
+    pub(in crate::shard) fn reset_expiry_mode(&mut self) {
         let stays = self.replication.role.is_replica() || self.is_paused();
         self.data.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
     }

@@ -10,7 +10,7 @@ use crate::config::PrimaryAddress;
 use crate::runtime::{Core, SocketId};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, ask_replication};
+use crate::shard::fanout::{Call, ask_control};
 use crate::shard::{Shard, ShardIo, configuration};
 
 const WITH_KEYS: Error =
@@ -28,32 +28,32 @@ pub async fn replica_of(call: &Call, target: Option<PrimaryAddress>) -> Result<b
 /// Makes the node a replica of `target`, or a primary if `target` is `None`. Returns whether anything changed.
 pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>) -> bool {
     let wanted = target.clone();
-    let begun = ask_replication(core, |answer| Control::BeginRoleChange { target: wanted, answer });
+    let begun = ask_control(core, |answer| Control::BeginRoleChange { target: wanted, answer });
     let Some(Some(logs)) = begun.await else { return false };
     let Some(lock) = lock_all(core).await else { return false };
     let (role, primary) = (target.clone(), target.clone());
     let take = move |shard: &mut Shard, io: &mut ShardIo| shard.take_role(io, role.as_ref(), logs);
     let number = run_at_barrier(core, take).await;
-    let done = ask_replication(core, |answer| Control::TakeRole { target, number, answer });
+    let done = ask_control(core, |answer| Control::TakeRole { target, number, answer });
     done.await;
     core.with(|shard, io| shard.end_transaction(io, lock));
     // Done after unlocking, so that keys do not stay locked while this waits for another configuration change.
     configuration::set_primary(core, primary).await;
-    ask_replication(core, Control::EndRoleChange).await;
+    ask_control(core, Control::EndRoleChange).await;
     true
 }
 
 impl Shard {
     /// Starts a role change for the control executor. With `reports`, notifies it when the change is done or was not
     /// needed.
-    pub fn begin_change(&mut self, target: Option<PrimaryAddress>, reports: bool) {
+    pub fn begin_role_change(&mut self, target: Option<PrimaryAddress>, reports: bool) {
         let Some((core, tasks)) = self.executor() else {
             return; // the executor is stopping
         };
         tasks.spawn(async move {
             change_role(&core, target).await;
             if reports {
-                core.with(|shard, io| shard.tell_replication(io, Control::RoleChanged));
+                core.with(|shard, io| shard.send_to_control(io, Control::RoleChanged));
             }
         });
     }

@@ -10,7 +10,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
-use crate::shard::fanout::{Call, written};
+use crate::shard::fanout::{Call, build_reply};
 use crate::shard::limits::SCRIPT_KILLABLE_AFTER;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Shard, ShardIo};
@@ -51,7 +51,7 @@ impl Shard {
     /// Returns this shard's long-running scripts with their running times. Briefly suspended scripts are excluded,
     /// since any script may be one.
     fn long_scripts(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
-        self.scripts.under_way.iter_mut().filter_map(|(_, status)| {
+        self.scripts.pending.iter_mut().filter_map(|(_, status)| {
             let running = status.running_since?.elapsed();
             (status.stage == Stage::Busy || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
         })
@@ -60,7 +60,7 @@ impl Shard {
     /// Stops counting killed scripts as busy. They end only in their next turn, but PING must succeed as soon as the
     /// kill is answered.
     fn stop_counting_killed(&mut self, io: &mut ShardIo) {
-        let killed = self.scripts.under_way.iter().filter(|(_, status)| status.is_killed).map(|(index, _)| index);
+        let killed = self.scripts.pending.iter().filter(|(_, status)| status.is_killed).map(|(index, _)| index);
         for index in killed.collect::<Vec<_>>() {
             self.set_script_stage(io, index, Stage::Unnoticed);
         }
@@ -73,7 +73,7 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     call.make_room(id)?;
     let lock = call.lock_all(Mode::Exclusive).await?;
     let reply = call.here(|shard, _| {
-        let reply = written(call.proto, |out| shard.scripts.engine.function_command(&call.args(), out))?;
+        let reply = build_reply(call.proto, |out| shard.scripts.engine.function_command(&call.args(), out))?;
         shard.data.changes += 1;
         shard.log_call(&call);
         Ok(reply)
@@ -87,7 +87,7 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
     while call.here(|shard, _| shard.now()) < until_ms {
         let found = call.on_all(|shard, _| {
-            let mut all = shard.scripts.under_way.iter().map(|(_, status)| status);
+            let mut all = shard.scripts.pending.iter().map(|(_, status)| status);
             all.find(|status| status.may_write && status.running_since.is_some())
                 .map(|status| (status.stage == Stage::Busy, status.kind))
         });
@@ -127,8 +127,8 @@ async fn stats(call: Rc<Call>) -> Result<Out, Error> {
         functions.max_by_key(|(_, running)| *running).map(|(status, running)| (status.args.clone(), running))
     });
     let longest = longest.await.into_iter().flatten().max_by_key(|(_, running)| *running);
-    let figures = call.here(|shard, _| shard.shared.scripts.figures());
-    written(call.proto, |out| {
+    let figures = call.here(|shard, _| shard.shared.scripts.stats());
+    build_reply(call.proto, |out| {
         out.map(2);
         out.bulk_str("running_script");
         match longest {

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use super::footprint::{Effect, Footprint};
 use super::{Attempt, Invocation, Need};
 use crate::acl::Denial;
-use crate::acl::limits::LOGGED_A_SCRIPT;
+use crate::acl::limits::MAX_LOGGED_PER_SCRIPT;
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
-use crate::commands::sort::looks_elsewhere;
-use crate::commands::traits::Traits;
+use crate::commands::sort::uses_pattern_keys;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Flags, Handler, Outcome, Server};
-use crate::net::Ends;
+use crate::net::Endpoints;
 use crate::observe::monitor::{self, Source};
 use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
@@ -21,7 +21,7 @@ use crate::script::{Event, ScriptCall};
 use crate::session::Session;
 use crate::session::batch::Origin;
 use crate::session::client::Client;
-use crate::shard::barrier::NOBODY;
+use crate::shard::barrier::NO_CLIENT;
 use crate::shard::call::{Call, DataHandler};
 use crate::shard::limits::SCRIPT_SLICE;
 use crate::shard::{Shard, ShardIo, fanout, server};
@@ -71,14 +71,14 @@ impl Shard {
                     *is_calling = true;
                     let took = self.call_for_script(io, invocation, footprint, denials, &mut run.call())?;
                     *is_calling = false;
-                    if invocation.origin.applied {
+                    if invocation.origin.from_primary {
                         self.check_replayed_call(run.call().reply);
                     }
                     took
                 }
             };
             if footprint.is_too_large() {
-                self.claim_everything(footprint)?;
+                self.claim_whole_node(footprint)?;
                 break;
             }
         }
@@ -90,7 +90,7 @@ impl Shard {
     fn check_for_script(&mut self, invocation: &Invocation, database: usize, call: ScriptCall<'_>) -> u64 {
         let mut out = Writer::new(call.reply, call.proto);
         match self.commands.lookup(&call.args) {
-            Some(id) if !self.commands.get(id).takes(call.args.len()) => out.error(ARITY.message()),
+            Some(id) if !self.commands.get(id).accepts_arg_count(call.args.len()) => out.error(ARITY.message()),
             Some(id) => {
                 let request = self.acl_request(id, &call.args, database);
                 out.int(invocation.user.as_ref().is_none_or(|user| user.check(&request).is_ok()).into());
@@ -118,13 +118,13 @@ impl Shard {
         }
         let writes = command.flags.has(Flags::WRITE);
         let is_task = match command.handler {
-            Handler::Data(_) => looks_elsewhere(command.name, &call.args),
+            Handler::Data(_) => uses_pattern_keys(command.name, &call.args),
             Handler::Server(server) => !answers_at_once(server) && !self.commands.is_help(id),
             Handler::Container => false,
         };
         // If clients were paused while the script was suspended, it waits for the pause to end and restarts.
         if is_task || self.gates.paused && writes && !footprint.wrote {
-            self.claim_everything(footprint)?;
+            self.claim_whole_node(footprint)?;
         }
         // A task finds its own keys, but in a cluster they must be checked first.
         let claims = !is_task || footprint.slots.is_some();
@@ -172,7 +172,7 @@ impl Shard {
         call: &ScriptCall<'_>,
     ) -> Outcome {
         let command = self.commands.get(id);
-        if !command.takes(call.args.len()) {
+        if !command.accepts_arg_count(call.args.len()) {
             return Err(ARITY);
         }
         let is_exempt = self.scripts.may_debug
@@ -181,7 +181,7 @@ impl Shard {
         if command.flags.has(Flags::NOSCRIPT) && !is_exempt {
             return Err(NOT_ALLOWED);
         }
-        if invocation.origin.applied {
+        if invocation.origin.from_primary {
             return Ok(());
         }
         if self.gates.guarded && self.refuses_stale_data() && !command.flags.has(Flags::STALE) {
@@ -192,22 +192,22 @@ impl Shard {
             if let Err(denial) = user.check(&request) {
                 let error = denial.error("ERR ACL failure in script: ");
                 self.count_denial(denial.reason);
-                denials.extend((denials.len() < LOGGED_A_SCRIPT).then_some(denial));
+                denials.extend((denials.len() < MAX_LOGGED_PER_SCRIPT).then_some(denial));
                 return Err(error);
             }
             user.check_sort(&request)?;
         }
-        let traits = Traits::of_flags(command.flags);
-        if traits.propagate() && !invocation.traits.propagate() {
+        let traits = CombinedFlags::of_flags(command.flags);
+        if traits.may_propagate() && !invocation.traits.may_propagate() {
             return Err(READ_ONLY);
         }
-        if traits.propagate() && footprint.log.bytes() as u64 > self.config.script_max_memory {
+        if traits.may_propagate() && footprint.log.bytes() as u64 > self.config.script_max_memory {
             return Err(WRITES_TOO_LARGE);
         }
         if !footprint.wrote && self.gates.guarded {
-            self.guard(traits)?;
+            self.check_node_state(traits)?;
             if command.flags.has(Flags::WRITE) && !footprint.is_busy {
-                self.may_write_beside_scripts()?;
+                self.check_writes_while_busy()?;
             }
         }
         if !footprint.wrote && footprint.is_out_of_memory && command.flags.has(Flags::DENYOOM) {
@@ -231,7 +231,7 @@ impl Shard {
         handler: DataHandler,
         call: &ScriptCall<'_>,
     ) -> Call {
-        let Origin { touches, tracks, applied, routing, .. } = invocation.origin;
+        let Origin { touches, tracks, from_primary: applied, routing, .. } = invocation.origin;
         let touches = touches || self.commands.get(id).name == "touch";
         let (database, proto) = (footprint.database, call.proto);
         let visiting = footprint.locks().1.next().is_some();
@@ -246,15 +246,15 @@ impl Shard {
         data: &Call,
         call: &mut ScriptCall<'_>,
     ) -> u64 {
-        let max_bytes = self.dispatch.most_reply_bytes;
-        self.dispatch.most_reply_bytes = max_bytes.min(self.config.script_max_memory as usize);
+        let max_bytes = self.dispatch.max_reply_bytes;
+        self.dispatch.max_reply_bytes = max_bytes.min(self.config.script_max_memory as usize);
         let response =
             self.with_script_log(footprint, call.replicates, |shard| shard.run_handler(data, &call.args, call.reply));
-        self.dispatch.most_reply_bytes = max_bytes;
+        self.dispatch.max_reply_bytes = max_bytes;
         self.metrics.record(data.id, &response);
         self.metrics.stats.counters.nested_commands += 1;
         self.metrics.stats.counters.nested_nanos += response.nanoseconds;
-        footprint.tells_of_unsaved |= response.tells_of_unsaved;
+        footprint.reply_needs_fsync |= response.reply_needs_fsync;
         // Borrowed keys first: their invalidations precede the keyspace events of this shard's keys.
         if let Some(changes) = self.data.take_borrowed_changes() {
             footprint.defer(Effect::BorrowedKeyChanges(changes));
@@ -263,7 +263,7 @@ impl Shard {
             footprint.defer(Effect::KeyChanges(self.data.keyspace.changes.take()));
         }
         if data.tracks && self.commands.get(data.id).flags.has(Flags::READONLY) {
-            let reader = Reader::new(invocation.core, invocation.origin.socket, invocation.origin.sequence);
+            let reader = Reader::new(invocation.client_shard, invocation.origin.socket, invocation.origin.sequence);
             self.remember_reads(io, data, &call.args, reader);
             footprint.repeat_read_after_changes(data, &call.args, reader);
         }
@@ -326,7 +326,7 @@ impl Shard {
     ) -> u64 {
         let mut client = self.scripts.client.take().unwrap_or_else(|| {
             let mut client =
-                Client::new(0, NOBODY, Ends { peer: None, local: None }, None, Session::internal(), self.now_ms);
+                Client::new(0, NO_CLIENT, Endpoints { peer: None, local: None }, None, Session::internal(), self.now_ms);
             // It has no socket to flush.
             (client.output.queued, client.session.modes.in_block) = (true, true);
             Box::new(client)
@@ -351,7 +351,7 @@ fn answers_at_once(server: Server) -> bool {
 pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, attempt: &mut Attempt, id: CommandId) {
     let (mut call, footprint) = (attempt.run.call(), &mut attempt.footprint);
     let origin = Origin { database: footprint.database as u16, proto: call.proto, ..invocation.origin };
-    let task = Rc::new(fanout::Call::of_script(core.clone(), &call.args, invocation.core, origin, footprint.now_ms));
+    let task = Rc::new(fanout::Call::of_script(core.clone(), &call.args, invocation.client_shard, origin, footprint.now_ms));
     let started = clock::ticks();
     let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(NOT_ALLOWED));
     if call.replicates
@@ -360,7 +360,7 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
         footprint.log.extend(&log);
     }
     core.with(|shard, _| {
-        shard.book_call(&task, id, &outcome, started);
+        shard.record_call(&task, id, &outcome, started);
         match outcome {
             Ok(out) if out.len() as u64 > shard.config.script_max_memory => {
                 shard.fail_call(&mut call, &REPLY_TOO_LARGE);

@@ -44,14 +44,14 @@ pub(super) struct Footprint {
     pub is_out_of_memory: bool,
     /// Whether it has called a write command.
     pub wrote: bool,
-    pub tells_of_unsaved: bool,
+    pub reply_needs_fsync: bool,
     /// Whether a message that it published has subscribers.
     pub has_receivers: bool,
     pub log: LogBlock,
     /// The slots that it uses. Set in cluster mode, unless the script comes from the primary.
     pub slots: Option<ScriptSlots>,
 
-    has_everything: bool,
+    holds_whole_node: bool,
     pub was_suspended: bool,
     /// Whether it has passed `busy-reply-threshold`.
     pub is_busy: bool,
@@ -70,8 +70,8 @@ pub(super) struct Footprint {
     fetches: Vec<usize>,
 
     images: Vec<BeforeImage>,
-    untold: Vec<Effect>,
-    untold_bytes: usize,
+    deferred_effects: Vec<Effect>,
+    deferred_bytes: usize,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -110,35 +110,35 @@ pub(super) struct Fetched(Vec<Name>);
 
 impl Footprint {
     pub fn defer(&mut self, effect: Effect) {
-        self.untold_bytes += size_of::<Effect>()
+        self.deferred_bytes += size_of::<Effect>()
             + match &effect {
                 Effect::KeyChanges(changes) | Effect::BorrowedKeyChanges(changes) => changes.bytes(),
                 Effect::Publish { channel, payload, .. } => channel.len() + payload.len(),
                 Effect::MonitorLine(line) => line.len(),
                 Effect::TrackedRead(_, args, _) => args.args().iter_from(0).map(<[u8]>::len).sum(),
             };
-        self.untold.push(effect);
+        self.deferred_effects.push(effect);
     }
 
     /// Defers a tracked read so that it is recorded again after the commit. The script's earlier writes remove their
     /// keys from the tracking table only then.
     pub fn repeat_read_after_changes(&mut self, call: &Call, args: &Args<'_>, reader: Reader) {
-        if self.wrote && !self.untold.is_empty() {
+        if self.wrote && !self.deferred_effects.is_empty() {
             self.defer(Effect::TrackedRead(*call, args.to_owned(), reader));
         }
     }
 
     /// Returns whether the footprint exceeds the limits on rollback state.
     pub fn is_too_large(&self) -> bool {
-        self.untold_bytes > SCRIPT_UNTOLD_BYTES || self.keys.len() > SCRIPT_KEYS || self.fetches.len() >= SCRIPT_FETCHES
+        self.deferred_bytes > SCRIPT_UNTOLD_BYTES || self.keys.len() > SCRIPT_KEYS || self.fetches.len() >= SCRIPT_FETCHES
     }
 
     pub fn can_roll_back(&self) -> bool {
-        !self.has_everything
+        !self.holds_whole_node
     }
 
     pub fn holds_anything(&self) -> bool {
-        self.has_everything || !self.keys.is_empty()
+        self.holds_whole_node || !self.keys.is_empty()
     }
 
     pub fn add_fetched(&mut self, keys: Fetched, transaction: usize) {
@@ -159,7 +159,7 @@ impl Footprint {
     }
 
     fn covers(&self, hash: KeyHash) -> bool {
-        self.has_everything || self.databases.iter().any(|db| self.keys.contains_key(&(*db, hash.hash)))
+        self.holds_whole_node || self.databases.iter().any(|db| self.keys.contains_key(&(*db, hash.hash)))
     }
 
     #[inline]
@@ -188,12 +188,12 @@ impl Shard {
         let mut footprint = self.scripts.spare.take().unwrap_or_default();
         let database = usize::from(invocation.origin.database);
         (footprint.database, footprint.now_ms, footprint.transaction) = (database, self.now_ms, transaction);
-        (footprint.wrote, footprint.tells_of_unsaved, footprint.was_suspended) = (false, false, false);
+        (footprint.wrote, footprint.reply_needs_fsync, footprint.was_suspended) = (false, false, false);
         (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
-        footprint.has_everything = scope == Scope::Everything;
+        footprint.holds_whole_node = scope == Scope::WholeNode;
         footprint.log = self.log_of_block(invocation);
         if self.gates.cluster {
-            footprint.slots = (!invocation.origin.applied).then(|| {
+            footprint.slots = (!invocation.origin.from_primary).then(|| {
                 let mut slots =
                     self.script_slots(declared_keys(args, invocation.keys).next(), invocation.origin.routing);
                 slots.may_cross = invocation.program.flags().is_none_or(|flags| flags.allow_cross_slot_keys);
@@ -203,7 +203,7 @@ impl Shard {
         for key in declared_keys(args, invocation.keys).filter(|_| scope == Scope::DeclaredKeys) {
             let hash = footprint.hash(self.data.keyspace.hasher(), key);
             if transaction.is_none() && !self.claim_here(&mut footprint, hash) {
-                self.keep_footprint(footprint);
+                self.recycle_footprint(footprint);
                 return None;
             }
             footprint.add((database, hash.hash), transaction);
@@ -213,7 +213,7 @@ impl Shard {
 
     /// Claims a key for the script if it is local and unlocked. Returns whether it did.
     fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
-        let is_free = self.slots.core_of(hash.slot) == self.id
+        let is_free = self.slots.shard_of(hash.slot) == self.id
             && self.transactions.locks().is_free(lock_key(hash), Mode::Exclusive);
         if is_free {
             footprint.unlocked.add(lock_key(hash), Mode::Exclusive);
@@ -223,15 +223,15 @@ impl Shard {
 
     /// Returns whether the whole node can be claimed without messages or waiting.
     fn is_alone(&self) -> bool {
-        self.slots.cores() == 1 && !self.gates.locks && !self.gates.paused
+        self.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
     }
 
-    pub(super) fn claim_everything(&self, footprint: &mut Footprint) -> Result<(), Need> {
-        if !footprint.has_everything {
+    pub(super) fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
+        if !footprint.holds_whole_node {
             if !self.is_alone() {
-                return Err(Need::Everything);
+                return Err(Need::WholeNode);
             }
-            footprint.has_everything = true;
+            footprint.holds_whole_node = true;
             footprint.keys.clear();
             footprint.unlocked.add_all(Mode::Exclusive);
         }
@@ -248,7 +248,7 @@ impl Shard {
         command: &Command,
         args: &Args<'_>,
     ) -> Result<Option<KeyHash>, Need> {
-        if footprint.has_everything && self.slots.cores() == 1 {
+        if footprint.holds_whole_node && self.slots.shard_count() == 1 {
             return Ok(None);
         }
         let (mut need, mut single) = (None, None);
@@ -268,7 +268,7 @@ impl Shard {
         match need {
             None => Ok(single),
             Some(Need::Keys(mut fetch)) if fetch.are_locked => {
-                fetch.plan.need_no_locks();
+                fetch.plan.mark_locked();
                 Err(Need::Keys(fetch))
             }
             Some(need) => Err(need),
@@ -285,14 +285,14 @@ impl Shard {
         need: &mut Option<Need>,
     ) -> KeyHash {
         let hash = footprint.hash(self.data.keyspace.hasher(), key);
-        let (name, is_here) = ((db, hash.hash), self.slots.core_of(hash.slot) == self.id);
+        let (name, is_here) = ((db, hash.hash), self.slots.shard_of(hash.slot) == self.id);
         match footprint.keys.get(&name).copied() {
             Some(known) if known.has_image || known.was_read && !changes => return hash,
             Some(_) => {}
             None if !is_here => {
                 let are_locked = footprint.covers(hash);
                 let new = || {
-                    let plan = Plan::new(&self.slots, invocation.origin.socket).for_client_of(invocation.core);
+                    let plan = Plan::new(&self.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
                     Need::Keys(Box::new(Fetch { plan, keys: Fetched::default(), are_locked }))
                 };
                 // Keys that need a lock and keys that do not are fetched separately.
@@ -304,14 +304,14 @@ impl Shard {
                 }
                 return hash;
             }
-            None if footprint.has_everything => {}
+            None if footprint.holds_whole_node => {}
             None if footprint.covers(hash) || self.claim_here(footprint, hash) => footprint.add(name, None),
             None => {
-                *need = Some(Need::Everything);
+                *need = Some(Need::WholeNode);
                 return hash;
             }
         }
-        if !footprint.has_everything
+        if !footprint.holds_whole_node
             && let Err(more) = self.take_image(footprint, db, hash, key, changes)
         {
             *need = Some(more);
@@ -334,7 +334,7 @@ impl Shard {
         let known = footprint.keys.entry((db, hash.hash)).or_default();
         known.was_read = true;
         if changes || space.has_due(db, hash, key, footprint.now_ms) {
-            let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_everything(footprint) };
+            let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_whole_node(footprint) };
             known.has_image = true;
             footprint.images.push(image);
         }
@@ -359,10 +359,10 @@ impl Shard {
         }
         // A command over all keys expects each key to be on its owner.
         let is_task = matches!(need, Need::Task(_));
-        if footprint.has_everything && (is_task || footprint.is_too_large()) {
-            self.tell_effects(io, invocation, footprint);
+        if footprint.holds_whole_node && (is_task || footprint.is_too_large()) {
+            self.apply_deferred_effects(io, invocation, footprint);
             footprint.keys.clear();
-            footprint.untold_bytes = 0;
+            footprint.deferred_bytes = 0;
             footprint.fetches.drain(..).for_each(|fetch| self.end_transaction(io, fetch));
         }
     }
@@ -382,30 +382,30 @@ impl Shard {
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).discard_image(image);
         }
-        self.tell_effects(io, invocation, &mut footprint);
+        self.apply_deferred_effects(io, invocation, &mut footprint);
         let has_asked_others = footprint.was_suspended || footprint.transaction.is_some();
-        let tells_of_unsaved = self.gates.unsaved && (footprint.tells_of_unsaved || has_asked_others);
+        let reply_needs_fsync = self.gates.unsaved && (footprint.reply_needs_fsync || has_asked_others);
         self.release_footprint(io, footprint);
-        tells_of_unsaved
+        reply_needs_fsync
     }
 
     pub(super) fn roll_back(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
-        assert!(!footprint.has_everything, "a script that holds the whole node is never rolled back");
+        assert!(!footprint.holds_whole_node, "a script that holds the whole node is never rolled back");
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).restore(image);
         }
-        (footprint.log, footprint.untold) = Default::default();
+        (footprint.log, footprint.deferred_effects) = Default::default();
         self.release_footprint(io, footprint);
     }
 
-    fn tell_effects(&mut self, io: &mut ShardIo, invocation: &Invocation, footprint: &mut Footprint) {
-        for effect in std::mem::take(&mut footprint.untold) {
+    fn apply_deferred_effects(&mut self, io: &mut ShardIo, invocation: &Invocation, footprint: &mut Footprint) {
+        for effect in std::mem::take(&mut footprint.deferred_effects) {
             match effect {
                 Effect::KeyChanges(changes) => {
-                    self.process_changes(io, &changes, Some((invocation.core, invocation.origin.socket)));
+                    self.process_changes(io, &changes, Some((invocation.client_shard, invocation.origin.socket)));
                 }
                 Effect::BorrowedKeyChanges(mut changes) => {
-                    self.invalidate_borrowed_in(&mut changes, Some((invocation.core, invocation.origin.socket)));
+                    self.invalidate_borrowed_in(&mut changes, Some((invocation.client_shard, invocation.origin.socket)));
                     for (change, key) in changes.iter() {
                         let known = footprint.keys.get(&(change.db.into(), change.hash.hash));
                         let Some(transaction) = known.and_then(|known| known.transaction) else {
@@ -433,15 +433,15 @@ impl Shard {
             self.end_transaction(io, transaction);
         }
         footprint.tickets.drain(..).for_each(|ticket| self.release_lock(ticket));
-        self.keep_footprint(footprint);
+        self.recycle_footprint(footprint);
     }
 
-    fn keep_footprint(&mut self, mut footprint: Box<Footprint>) {
+    fn recycle_footprint(&mut self, mut footprint: Box<Footprint>) {
         if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= KEPT_KEYS {
             footprint.keys.clear();
             footprint.databases.clear();
             footprint.unlocked.clear();
-            footprint.untold_bytes = 0;
+            footprint.deferred_bytes = 0;
             self.scripts.spare = Some(footprint);
         }
     }

@@ -71,7 +71,7 @@ impl Shard {
         if stage == Stage::Busy && self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes()) > 0 {
             self.shared.long_scripts.is_watched.store(true, Ordering::Relaxed);
         }
-        let status = &mut self.scripts.under_way[index];
+        let status = &mut self.scripts.pending[index];
         let before = std::mem::replace(&mut status.stage, stage);
         if before == stage {
             return;
@@ -99,18 +99,18 @@ impl Shard {
 
     /// Whether a script of this shard has been running for `duration`.
     pub(in crate::shard) fn has_script_older_than(&self, duration: Duration) -> bool {
-        let mut starts = self.scripts.under_way.iter().filter_map(|(_, status)| status.running_since);
+        let mut starts = self.scripts.pending.iter().filter_map(|(_, status)| status.running_since);
         starts.any(|start| start.elapsed() >= duration)
     }
 
     /// Fails with BUSY while any script of the node is past `busy-reply-threshold`.
-    pub(in crate::shard) fn node_is_not_busy(&self) -> Outcome {
+    pub(in crate::shard) fn check_node_not_busy(&self) -> Outcome {
         self.shared.long_scripts.busy_kind().map_or(Ok(()), |kind| Err(kind.busy()))
     }
 
     /// Fails with BUSY on a primary that its Sentinels may have replaced because of a busy script.
-    pub(in crate::shard) fn may_write_beside_scripts(&self) -> Outcome {
+    pub(in crate::shard) fn check_writes_while_busy(&self) -> Outcome {
         let is_watched = self.shared.long_scripts.is_watched.load(Ordering::Relaxed);
-        if is_watched && self.role() == Role::Primary { self.node_is_not_busy() } else { Ok(()) }
+        if is_watched && self.role() == Role::Primary { self.check_node_not_busy() } else { Ok(()) }
     }
 }

@@ -27,12 +27,12 @@ use slab::Slab;
 pub use long::LongScripts;
 pub use suspended::Job;
 
-use super::limits::SCRIPTS_UNDER_WAY;
+use super::limits::MAX_PENDING_SCRIPTS;
 use super::{Message, Notice, Shard, ShardIo};
 use crate::acl::{Denial, User};
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Handler, Server};
 use crate::config::Config;
 use crate::journal::log::LogBlock;
@@ -53,7 +53,7 @@ const NOT_READ_ONLY: Error = Error::text("ERR Can not execute a script with writ
 pub struct Scripts {
     engine: Engine,
     /// The scripts that are waiting or suspended on this shard.
-    under_way: Slab<suspended::Status>,
+    pending: Slab<suspended::Status>,
     /// Number of scripts that resume in the next tick.
     waiting_for_turn: u64,
     /// The last script's footprint, kept for reuse.
@@ -68,7 +68,7 @@ impl Scripts {
     pub fn new(registry: Arc<Registry>, config: &Config) -> Scripts {
         let mut scripts = Scripts {
             engine: Engine::new(registry),
-            under_way: Slab::new(),
+            pending: Slab::new(),
             waiting_for_turn: 0,
             spare: None,
             client: None,
@@ -84,7 +84,7 @@ impl Scripts {
 
     /// Frees unused interpreter state. Part of housekeeping.
     pub fn tend(&mut self) {
-        self.engine.tend();
+        self.engine.maintain();
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -96,16 +96,16 @@ impl Scripts {
         self.engine.compile_libraries(codes.iter().map(Vec::as_slice))
     }
 
-    pub fn are_still(&self) -> bool {
-        self.under_way.is_empty()
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_empty()
     }
 
     /// Returns the traits to check against the node's state for a command. For a script, they depend on its flags.
     #[inline]
-    pub fn traits(&mut self, command: &Command, args: &Args<'_>) -> Traits {
+    pub fn traits(&mut self, command: &Command, args: &Args<'_>) -> CombinedFlags {
         match source_of(command).and_then(|source| self.engine.program(source, args.get(1)).ok()) {
             Some(program) => traits_of(command, &program),
-            None => Traits::of(command),
+            None => CombinedFlags::of(command),
         }
     }
 }
@@ -113,14 +113,14 @@ impl Scripts {
 /// The parts of a script call that stay the same across attempts.
 struct Invocation {
     /// The client's shard.
-    core: ExecutorId,
+    client_shard: ExecutorId,
     origin: Origin,
     /// The ACL user that its commands run as, if that user is restricted.
     user: Option<Rc<User>>,
     id: CommandId,
     program: Program,
     keys: usize,
-    traits: Traits,
+    traits: CombinedFlags,
     /// Whether it is part of a MULTI block, which holds the whole-node lock.
     in_block: bool,
 }
@@ -142,7 +142,7 @@ enum Need {
     /// Keys of other shards.
     Keys(Box<footprint::Fetch>),
     /// The whole-node lock.
-    Everything,
+    WholeNode,
     /// A task for a command that queries other shards.
     Task(CommandId),
 }
@@ -151,7 +151,7 @@ enum Need {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     DeclaredKeys,
-    Everything,
+    WholeNode,
 }
 
 /// How far a script has got.
@@ -169,7 +169,7 @@ enum Ending {
     /// The script ran. `run` holds its reply, which may reveal writes that are not on disk.
     Ran {
         run: Run,
-        tells_of_unsaved: bool,
+        reply_needs_fsync: bool,
         denials: Vec<Denial>,
     },
     NotRun(Error, CallResult),
@@ -199,7 +199,7 @@ impl Shard {
         if self.gates.monitors {
             self.feed_monitors(io, client, id, args);
         }
-        if !in_block && let Some(core) = self.core_of_script(id, args).filter(|core| *core != self.id) {
+        if !in_block && let Some(core) = self.shard_of_script(id, args).filter(|core| *core != self.id) {
             let mut batch = self.await_script(client, core, id, args);
             batch.user = client.session.restricted_user().map(|user| user.name().into());
             self.metrics.stats.counters.remote_commands_sent += 1;
@@ -211,7 +211,7 @@ impl Shard {
                 Progress::Ended(ending) => ending,
                 progress => {
                     let batch = self.await_script(client, self.id, id, args);
-                    self.tell_late(client);
+                    self.flush_deferred_pushes(client);
                     return self.adopt_script(io, invocation, batch, started, progress);
                 }
             },
@@ -220,12 +220,12 @@ impl Shard {
         if let Some(denials) = ending.take_denials() {
             self.log_script_denials(denials, &self.client_line(Some(io), client));
         }
-        self.clients.ready_output(client);
-        let response = self.write_ending(ending, started, &mut client.output.ready);
-        client.output.tells_of_unsaved |= response.tells_of_unsaved;
-        self.book_run(client, id, args, &response);
-        self.tell_late(client);
-        self.hold_back(io, client);
+        self.clients.ensure_output_buffer(client);
+        let response = self.write_script_reply(ending, started, &mut client.output.ready);
+        client.output.reply_needs_fsync |= response.reply_needs_fsync;
+        self.record_run(client, id, args, &response);
+        self.flush_deferred_pushes(client);
+        self.apply_backpressure(io, client);
     }
 
     /// Returns whether a batch holds a script, which always travels alone.
@@ -251,12 +251,12 @@ impl Shard {
     }
 
     /// Returns the shard that owns all the declared keys, if there is one.
-    fn core_of_script(&self, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
-        if self.slots.has_all(self.id) {
+    fn shard_of_script(&self, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
+        if self.slots.owns_all_slots(self.id) {
             return Some(self.id);
         }
         let keys = key_count(self.commands.get(id), args).ok()?;
-        let mut cores = declared_keys(args, keys).map(|key| self.slots.core_of_key(key));
+        let mut cores = declared_keys(args, keys).map(|key| self.slots.shard_of_key(key));
         cores.next().filter(|first| cores.all(|core| core == *first))
     }
 
@@ -281,7 +281,7 @@ impl Shard {
     ) -> Result<Invocation, Error> {
         let command = self.commands.get(id);
         let Some(source) = source_of(command) else { unreachable!("{} runs no script", command.name) };
-        if self.scripts.under_way.len() >= SCRIPTS_UNDER_WAY && !origin.applied {
+        if self.scripts.pending.len() >= MAX_PENDING_SCRIPTS && !origin.from_primary {
             return Err(Error::text("ERR Too many scripts are waiting"));
         }
         // The precedence of these two errors is as in Redis.
@@ -291,16 +291,16 @@ impl Shard {
             keys.clone()?;
         }
         let program = self.scripts.engine.program(source, args.get(1))?;
-        let traits = if origin.applied { Traits::default() } else { traits_of(command, &program) };
-        Ok(Invocation { core, origin, user, id, program, keys: keys?, traits, in_block })
+        let traits = if origin.from_primary { CombinedFlags::default() } else { traits_of(command, &program) };
+        Ok(Invocation { client_shard: core, origin, user, id, program, keys: keys?, traits, in_block })
     }
 
     /// Runs a script as far as it can get without waiting.
     fn begin_script(&mut self, io: &mut ShardIo, invocation: &Invocation, args: &Args<'_>) -> Progress {
         if invocation.in_block {
-            return self.attempt(io, invocation, args, Scope::Everything, None);
+            return self.attempt(io, invocation, args, Scope::WholeNode, None);
         }
-        if self.gates.paused && invocation.traits.propagate() {
+        if self.gates.paused && invocation.traits.may_propagate() {
             return Progress::Waits(Scope::DeclaredKeys);
         }
         self.attempt(io, invocation, args, Scope::DeclaredKeys, None)
@@ -317,7 +317,7 @@ impl Shard {
         transaction: Option<usize>,
     ) -> Progress {
         let is_out_of_memory =
-            self.gates.memory_limit && self.make_room_for(Flags::DENYOOM).is_err() && !invocation.origin.applied;
+            self.gates.memory_limit && self.make_room_for(Flags::DENYOOM).is_err() && !invocation.origin.from_primary;
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
@@ -343,7 +343,7 @@ impl Shard {
         is_out_of_memory: bool,
     ) -> Result<Run, (Error, CallResult)> {
         let Invocation { program, keys, origin, traits, .. } = invocation;
-        if self.gates.cluster && !origin.applied {
+        if self.gates.cluster && !origin.from_primary {
             if !invocation.in_block {
                 self.check_script(invocation.id, args, *origin, *traits)
                     .map_err(|error| (error, CallResult::Rejected))?;
@@ -353,7 +353,7 @@ impl Shard {
             }
         }
         if self.gates.guarded {
-            self.guard(*traits).map_err(|error| (error, CallResult::Rejected))?;
+            self.check_node_state(*traits).map_err(|error| (error, CallResult::Rejected))?;
         }
         if is_out_of_memory && traits.flags().has(Flags::DENYOOM) && !invocation.in_block {
             return Err((Error::OutOfMemory, CallResult::Rejected));
@@ -361,7 +361,7 @@ impl Shard {
         if traits.flags().has(Flags::READONLY | Flags::WRITE) {
             return Err((NOT_READ_ONLY, CallResult::Failed));
         }
-        let started = self.scripts.engine.start(program, args, *keys, origin.proto, self.dispatch.most_reply_bytes);
+        let started = self.scripts.engine.start(program, args, *keys, origin.proto, self.dispatch.max_reply_bytes);
         started.map_err(|error| (error, CallResult::Failed))
     }
 
@@ -369,12 +369,12 @@ impl Shard {
     fn advance(&mut self, io: &mut ShardIo, invocation: &Invocation, mut attempt: Attempt) -> Progress {
         match self.run_slice(io, invocation, &mut attempt) {
             Ok(()) => {
-                let delivers = attempt.footprint.has_receivers && self.slots.cores() > 1 && !invocation.in_block;
-                let tells_of_unsaved = self.commit(io, invocation, attempt.footprint);
-                let ending = Ending::Ran { run: attempt.run, tells_of_unsaved, denials: attempt.denials };
+                let delivers = attempt.footprint.has_receivers && self.slots.shard_count() > 1 && !invocation.in_block;
+                let reply_needs_fsync = self.commit(io, invocation, attempt.footprint);
+                let ending = Ending::Ran { run: attempt.run, reply_needs_fsync, denials: attempt.denials };
                 if delivers { Progress::Delivering(ending) } else { Progress::Ended(ending) }
             }
-            Err(Need::Everything) => self.restart(io, attempt),
+            Err(Need::WholeNode) => self.restart(io, attempt),
             Err(need) => {
                 self.suspend(io, invocation, &mut attempt.footprint, &need);
                 Progress::Suspended(attempt, need)
@@ -385,7 +385,7 @@ impl Shard {
     fn restart(&mut self, io: &mut ShardIo, attempt: Attempt) -> Progress {
         self.metrics.stats.counters.scripts_restarted += 1;
         self.roll_back(io, attempt.footprint);
-        Progress::Waits(Scope::Everything)
+        Progress::Waits(Scope::WholeNode)
     }
 
     fn answer_script(
@@ -399,16 +399,16 @@ impl Shard {
         if let Some(denials) = ending.take_denials() {
             self.notify(io, core, Notice::ScriptDenials(batch.requests[0].origin.socket, denials));
         }
-        let response = self.write_ending(ending, started, &mut batch.replies);
+        let response = self.write_script_reply(ending, started, &mut batch.replies);
         batch.responses.push(response);
         self.answer_batch(io, core, batch);
     }
 
     /// Writes a script's reply.
-    fn write_ending(&mut self, ending: Ending, started: u64, out: &mut Out) -> Response {
+    fn write_script_reply(&mut self, ending: Ending, started: u64, out: &mut Out) -> Response {
         let before = out.len();
-        let (result, tells_of_unsaved) = match ending {
-            Ending::Ran { mut run, tells_of_unsaved, .. } => {
+        let (result, reply_needs_fsync) = match ending {
+            Ending::Ran { mut run, reply_needs_fsync, .. } => {
                 let is_counted = run.failed_in_call();
                 let reply = run.reply();
                 self.check_replayed_script(reply);
@@ -417,7 +417,7 @@ impl Shard {
                     self.metrics.stats.record_error(error.trim_ascii_end());
                 }
                 out.append(reply);
-                (if error.is_some() { CallResult::Failed } else { CallResult::Ok }, tells_of_unsaved)
+                (if error.is_some() { CallResult::Failed } else { CallResult::Ok }, reply_needs_fsync)
             }
             Ending::NotRun(error, result) => {
                 self.metrics.stats.record_error(error.message());
@@ -431,7 +431,7 @@ impl Shard {
             reply_bytes: u32::try_from(out.len() - before).unwrap_or(u32::MAX),
             nanoseconds,
             result,
-            tells_of_unsaved,
+            reply_needs_fsync,
             ..Response::default()
         }
     }
@@ -455,11 +455,11 @@ fn source_of(command: &Command) -> Option<Source> {
 
 /// Returns a script's traits. A script with flags declares its behaviour. One without flags may write, and is refused
 /// only when it does.
-fn traits_of(command: &Command, program: &Program) -> Traits {
+fn traits_of(command: &Command, program: &Program) -> CombinedFlags {
     let base = command.flags.without(Flags::STALE);
-    let Some(script) = program.flags() else { return Traits::of_flags(base) };
+    let Some(script) = program.flags() else { return CombinedFlags::of_flags(base) };
     let only_if = |holds: bool, flag: Flags| if holds { flag } else { Flags::NONE };
-    Traits::of_flags(
+    CombinedFlags::of_flags(
         base.without(Flags::MAY_REPLICATE)
             | only_if(!script.no_writes, Flags::WRITE)
             | only_if(!script.no_writes && !script.allow_oom, Flags::DENYOOM)

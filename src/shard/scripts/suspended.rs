@@ -9,7 +9,7 @@ use tracing::warn;
 use super::footprint::{Fetched, Footprint};
 use super::long::Stage;
 use super::{Attempt, Ending, Invocation, Need, Progress, Scope, calls, declared_keys};
-use crate::commands::traits::Traits;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Handler, Server, clipped};
 use crate::observe::stats::CallResult;
 use crate::resp::OwnedArgs;
@@ -60,8 +60,8 @@ pub(super) struct Status {
 
 impl Job {
     /// Returns the traits by which a pause may postpone its transaction. A script that has started is not postponed.
-    pub fn traits(&self) -> Traits {
-        if self.is_fetching() { Traits::default() } else { self.invocation.traits }
+    pub fn traits(&self) -> CombinedFlags {
+        if self.is_fetching() { CombinedFlags::default() } else { self.invocation.traits }
     }
 
     /// Returns whether it is fetching keys. It then holds locks, so its transaction must not wait for any.
@@ -76,7 +76,7 @@ impl Job {
     }
 
     pub fn is_from_primary(&self) -> bool {
-        self.invocation.origin.applied
+        self.invocation.origin.from_primary
     }
 }
 
@@ -90,18 +90,18 @@ impl Shard {
         progress: Progress,
     ) {
         let is_function = matches!(self.commands.get(invocation.id).handler, Handler::Server(Server::Fcall));
-        let status = self.scripts.under_way.insert(Status {
+        let status = self.scripts.pending.insert(Status {
             kind: if is_function { ScriptKind::Function } else { ScriptKind::Eval },
             args: if is_function { batch.args(&batch.requests[0]).to_owned() } else { OwnedArgs::default() },
             running_since: None,
-            is_from_primary: invocation.origin.applied,
-            may_write: invocation.traits.propagate(),
+            is_from_primary: invocation.origin.from_primary,
+            may_write: invocation.traits.may_propagate(),
             wrote: false,
             is_killed: false,
             stage: Stage::Unnoticed,
         });
         let job = Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false };
-        self.go_on_with_script(io, Box::new(job), progress);
+        self.continue_script(io, Box::new(job), progress);
     }
 
     /// Continues a script whose transaction has acquired its locks or was refused.
@@ -112,42 +112,42 @@ impl Shard {
         transaction: Result<usize, Error>,
     ) {
         let progress = match (job.awaits.take(), transaction) {
-            (Some(Awaited::Locks(scope)), Ok(transaction)) => self.begin_again(io, &mut job, scope, Some(transaction)),
+            (Some(Awaited::Locks(scope)), Ok(transaction)) => self.retry_attempt(io, &mut job, scope, Some(transaction)),
             (Some(Awaited::Locks(_)), Err(error)) => Progress::Ended(Ending::NotRun(error, CallResult::Rejected)),
             (Some(Awaited::Keys(mut attempt, keys)), Ok(transaction)) => {
                 attempt.footprint.add_fetched(keys, transaction);
                 self.resume_script(io, &job, attempt)
             }
-            (Some(Awaited::Keys(attempt, _)), Err(_)) if self.scripts.under_way[job.status].is_killed => {
+            (Some(Awaited::Keys(attempt, _)), Err(_)) if self.scripts.pending[job.status].is_killed => {
                 self.resume_script(io, &job, attempt)
             }
             (Some(Awaited::Keys(attempt, _)), Err(_)) => self.restart(io, attempt),
             (None, _) => unreachable!("a waiting script records the purpose of its transaction"),
         };
-        self.go_on_with_script(io, job, progress);
+        self.continue_script(io, job, progress);
     }
 
     pub(in crate::shard) fn retry_script(&mut self, io: &mut ShardIo, mut job: Box<Job>) {
         (job.has_retried, job.awaits) = (true, None);
         // Only a transaction can wait for the end of a pause.
         let progress = if self.gates.paused {
-            Progress::Waits(Scope::Everything)
+            Progress::Waits(Scope::WholeNode)
         } else {
-            self.begin_again(io, &mut job, Scope::DeclaredKeys, None)
+            self.retry_attempt(io, &mut job, Scope::DeclaredKeys, None)
         };
-        self.go_on_with_script(io, job, progress);
+        self.continue_script(io, job, progress);
     }
 
-    fn begin_again(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: Option<usize>) -> Progress {
+    fn retry_attempt(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: Option<usize>) -> Progress {
         self.metrics.begin_command();
         job.started = self.metrics.command_began();
         let args = job.batch.args(&job.batch.requests[0]);
         // The function may have been replaced or deleted meanwhile.
-        if self.scripts.under_way[job.status].kind == ScriptKind::Function {
-            let Invocation { core, origin, id, in_block, .. } = job.invocation;
+        if self.scripts.pending[job.status].kind == ScriptKind::Function {
+            let Invocation { client_shard: core, origin, id, in_block, .. } = job.invocation;
             match self.invoke(core, origin, job.invocation.user.clone(), id, &args, in_block) {
                 Ok(invocation) => {
-                    self.scripts.under_way[job.status].may_write = invocation.traits.propagate();
+                    self.scripts.pending[job.status].may_write = invocation.traits.may_propagate();
                     job.invocation = invocation;
                 }
                 Err(error) => {
@@ -162,7 +162,7 @@ impl Shard {
     }
 
     fn resume_script(&mut self, io: &mut ShardIo, job: &Job, mut attempt: Attempt) -> Progress {
-        if self.scripts.under_way[job.status].is_killed {
+        if self.scripts.pending[job.status].is_killed {
             attempt.run.kill();
             attempt.is_calling = false;
         }
@@ -181,7 +181,7 @@ impl Shard {
         }
     }
 
-    fn go_on_with_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, progress: Progress) {
+    fn continue_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, progress: Progress) {
         match progress {
             Progress::Waits(scope) => {
                 self.end_busy(io, &mut job);
@@ -189,7 +189,7 @@ impl Shard {
             }
             Progress::Suspended(mut attempt, need) => {
                 self.watch_duration(io, &mut job, &mut attempt.footprint);
-                self.provide(io, job, attempt, need);
+                self.satisfy_need(io, job, attempt, need);
             }
             Progress::Delivering(ending) => {
                 self.end_busy(io, &mut job);
@@ -208,26 +208,26 @@ impl Shard {
     }
 
     fn lock_for_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
-        let Invocation { core, origin, keys, .. } = job.invocation;
-        let mut plan = Plan::new(&self.slots, origin.socket).for_client_of(core);
+        let Invocation { client_shard: core, origin, keys, .. } = job.invocation;
+        let mut plan = Plan::new(&self.slots, origin.socket).with_client_shard(core);
         job.awaits = Some(Awaited::Locks(scope));
-        if scope == Scope::Everything {
+        if scope == Scope::WholeNode {
             plan.all(Mode::Exclusive);
-            self.begin_whole(io, plan, Work::Script(job));
+            self.begin_whole_node(io, plan, Work::Script(job));
         } else {
             for key in declared_keys(&job.batch.args(&job.batch.requests[0]), keys) {
                 plan.key(origin.database.into(), self.data.keyspace.hasher().hash(key), key);
             }
-            self.begin(io, plan, Work::Script(job));
+            self.begin_transaction(io, plan, Work::Script(job));
         }
     }
 
     /// Obtains what a suspended script needs, then resumes it.
-    fn provide(&mut self, io: &mut ShardIo, mut job: Box<Job>, mut attempt: Attempt, need: Need) {
+    fn satisfy_need(&mut self, io: &mut ShardIo, mut job: Box<Job>, mut attempt: Attempt, need: Need) {
         if let Need::Keys(fetch) = need {
             self.metrics.stats.counters.script_fetches += 1;
             job.awaits = Some(Awaited::Keys(attempt, fetch.keys));
-            self.begin(io, fetch.plan, Work::Script(job));
+            self.begin_transaction(io, fetch.plan, Work::Script(job));
             return;
         }
         let Some((core, tasks)) = self.executor() else { return };
@@ -241,16 +241,16 @@ impl Shard {
             core.with(|shard, io| {
                 shard.scripts.waiting_for_turn -= 1;
                 let progress = shard.resume_script(io, &job, attempt);
-                shard.go_on_with_script(io, job, progress);
+                shard.continue_script(io, job, progress);
             });
         });
     }
 
     fn finish_script(&mut self, io: &mut ShardIo, job: Job, ending: Ending) {
         let Job { invocation, batch, started, status, .. } = job;
-        self.scripts.under_way.remove(status);
+        self.scripts.pending.remove(status);
         let log = self.log_of_block(&invocation);
-        self.answer_script(io, invocation.core, batch, started, ending);
+        self.answer_script(io, invocation.client_shard, batch, started, ending);
         if invocation.in_block {
             self.with_connection(invocation.origin.socket, |shard, connection| {
                 let client = &mut connection.client;
@@ -258,14 +258,14 @@ impl Shard {
                     running.log = log;
                 }
                 client.paused_by.remove(PauseReason::TASK);
-                shard.go_on_with_block(io, client);
+                shard.continue_block(io, client);
             });
         }
     }
 
     /// Marks the locks of a script as busy once it has run for too long.
     fn watch_duration(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) {
-        let status = &mut self.scripts.under_way[job.status];
+        let status = &mut self.scripts.pending[job.status];
         status.wrote = footprint.wrote;
         let (kind, running) = (status.kind, status.running_since.get_or_insert_with(Instant::now).elapsed());
         let threshold = Duration::from_millis(self.config.busy_reply_threshold);
@@ -301,7 +301,7 @@ impl Shard {
     /// Clears a script's long-running state when an attempt ends.
     fn end_busy(&mut self, io: &mut ShardIo, job: &mut Job) {
         self.set_script_stage(io, job.status, Stage::Unnoticed);
-        self.scripts.under_way[job.status].running_since = None;
+        self.scripts.pending[job.status].running_since = None;
         if std::mem::take(&mut job.busy_locks) > 0 {
             self.shared.busy_scripts.fetch_sub(1, Ordering::Relaxed);
         }

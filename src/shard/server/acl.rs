@@ -20,7 +20,7 @@ use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::client::Client;
 use crate::shard::Shard;
 use crate::shard::clients::moves::hold_moves;
-use crate::shard::configuration::{self, in_turn};
+use crate::shard::configuration::{self, with_config_lock};
 use crate::shard::fanout::{Call, SHUTTING_DOWN, on_all};
 
 const DEFAULT_LOG_ENTRIES: i64 = 10;
@@ -78,7 +78,7 @@ impl Shard {
             |what: &[u8], at: usize| Error::concat(&[b"ERR ", what, b" '", clipped(args.get(at)), b"' not found"]);
         let user = self.access.users.get(args.get(2)).ok_or_else(|| not_found(b"User", 2))?;
         let mut command = OwnedArgs::default();
-        (3..args.len()).for_each(|index| command.push_of(args, index));
+        (3..args.len()).for_each(|index| command.push_from(args, index));
         let command = command.args();
         let id = self.commands.lookup(&command).ok_or_else(|| not_found(b"Command", 3))?;
         self.commands.check(id, &command)?;
@@ -102,14 +102,14 @@ impl Shard {
 /// users removed.
 async fn change(call: &Call, plan: fn(&Shard, &Args<'_>) -> Result<Change, Error>) -> Result<usize, Error> {
     let (args, asking) = (call.args.clone(), call.client_id);
-    let made = in_turn(&call.core, move |core| async move {
+    let made = with_config_lock(&call.core, move |core| async move {
         let change = Arc::new(core.with(|shard, _| plan(shard, &args.args()))?);
         let removed = change.removed.clone();
         let _hold = hold_moves(&core).await;
         on_all(&core, move |shard, io| shard.change_users(io, &change, Some(asking))).await;
         // A Sentinel rewrites its own file from the control executor's copy of the configuration.
         if let Some(config) = core.with(|shard, _| shard.is_sentinel().then(|| configuration::with_users(shard))) {
-            configuration::spread(&core, config).await;
+            configuration::broadcast_config(&core, config).await;
         }
         Ok::<_, Error>(removed)
     });
@@ -185,7 +185,7 @@ async fn log(call: Rc<Call>) -> Result<Out, Error> {
         _ => return Err(Error::subcommand_syntax(&args)),
     };
     // Take the lock, or a second reader would miss the entries in transit for the first.
-    let reply = in_turn(&call.core, move |core| async move {
+    let reply = with_config_lock(&call.core, move |core| async move {
         let recent = on_all(&core, |shard, _| std::mem::take(&mut shard.access.recent)).await;
         let mut out = Out::default();
         core.with(|shard, _| {

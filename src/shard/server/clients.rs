@@ -7,7 +7,7 @@ use hashbrown::HashSet;
 
 use super::replication;
 use crate::commands::clients::{
-    ClientFlags, ClientInfo, Events, Existing, KillRequest, ListRequest, PauseMode, PauseRequest, ReplyMode, SetInfo,
+    ClientFlags, ClientInfo, Events, FilterContext, KillRequest, ListRequest, PauseMode, PauseRequest, ReplyMode, SetInfo,
     Switch, UnblockRequest, parse_name, redirection, set_caching, write_tracking_info,
 };
 use crate::commands::lookup::CommandId;
@@ -16,7 +16,7 @@ use crate::observe::replication::{LinkState, LinkStatus, ReplicaStatus};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, ask_replication, written};
+use crate::shard::fanout::{Call, ask_control, build_reply};
 use crate::shard::scripts::admin::await_writing_scripts;
 use crate::shard::{Pause, Shard, ShardIo};
 use crate::tracking::Mode;
@@ -49,16 +49,16 @@ impl Shard {
         let mut writer = Writer::new(out, client.session.proto);
         match self.commands.get(id).name {
             "id" => writer.int(client.id as i64),
-            "getname" if client.about.name.is_empty() => writer.null(),
-            "getname" => writer.bulk_str(&client.about.name),
+            "getname" if client.identity.name.is_empty() => writer.null(),
+            "getname" => writer.bulk_str(&client.identity.name),
             "setname" => {
-                client.about.name = parse_name(args.get(2))?;
+                client.identity.name = parse_name(args.get(2))?;
                 writer.ok();
             }
             "setinfo" => {
                 match SetInfo::parse(args.get(2), args.get(3))? {
-                    SetInfo::LibName(name) => client.about.lib_name = name,
-                    SetInfo::LibVer(version) => client.about.lib_version = version,
+                    SetInfo::LibName(name) => client.identity.lib_name = name,
+                    SetInfo::LibVer(version) => client.identity.lib_version = version,
                 }
                 writer.ok();
             }
@@ -72,7 +72,7 @@ impl Shard {
             }
             "capa" => {
                 // Unknown capabilities are ignored, so that a newer client can name them.
-                client.about.follows_redirects |= (2..args.len()).any(|at| args.is(at, "redirect"));
+                client.identity.follows_redirects |= (2..args.len()).any(|at| args.is(at, "redirect"));
                 writer.ok();
             }
             "asking" if !(self.gates.cluster || self.config.core_endpoints) => {
@@ -88,7 +88,7 @@ impl Shard {
             }
             "caching" => {
                 set_caching(args.get(2), client.tracking.as_deref_mut())?;
-                client.tracks = client.tracking.as_ref().is_some_and(|settings| settings.remembers());
+                client.tracks = client.tracking.as_ref().is_some_and(|settings| settings.tracks_reads());
                 writer.ok();
             }
             "getredir" => writer.int(redirection(client.tracking.as_deref())),
@@ -133,7 +133,7 @@ impl Shard {
             (client.block.queued.is_some() || client.block.running.is_some(), ClientFlags::MULTI),
             (client.monitor, ClientFlags::MONITOR.with(ClientFlags::REPLICA)),
             (client.subscribed, ClientFlags::PUBSUB),
-            (client.about.unix_path.is_some(), ClientFlags::UNIX_SOCKET),
+            (client.identity.unix_path.is_some(), ClientFlags::UNIX_SOCKET),
             (tracking.is_some(), ClientFlags::TRACKING),
             (tracking.is_some_and(|settings| settings.is_broken()), ClientFlags::TRACKING_BROKEN_REDIRECT),
             (tracking.is_some_and(|settings| settings.mode == Mode::Broadcast), ClientFlags::TRACKING_BROADCAST),
@@ -155,11 +155,11 @@ impl Shard {
             addr: client.address(),
             laddr: client.local_address(),
             fd,
-            name: client.about.name.clone(),
-            age: self.now_ms.saturating_sub(client.about.connected_ms) / 1000,
+            name: client.identity.name.clone(),
+            age: self.now_ms.saturating_sub(client.identity.connected_ms) / 1000,
             idle: self.now_ms.saturating_sub(client.traffic.active_ms) / 1000,
             flags,
-            follows_redirects: client.about.follows_redirects,
+            follows_redirects: client.identity.follows_redirects,
             db: client.session.database,
             subscriptions: subscriptions.channels,
             pattern_subscriptions: subscriptions.patterns,
@@ -184,8 +184,8 @@ impl Shard {
             user: client.session.user().map(|user| user.name().to_owned()),
             redirect: Some(redirection(client.tracking.as_deref())),
             proto: client.session.proto,
-            lib_name: client.about.lib_name.clone(),
-            lib_ver: client.about.lib_version.clone(),
+            lib_name: client.identity.lib_name.clone(),
+            lib_ver: client.identity.lib_version.clone(),
             received_bytes: client.traffic.received_bytes,
             sent_bytes: client.traffic.sent_bytes,
             // A running command is counted only when it has finished.
@@ -221,7 +221,7 @@ impl Shard {
         for (id, socket) in sockets {
             if id == asking {
                 // The calling client still gets its reply.
-                self.with_connection(socket, |shard, connection| shard.end(&mut connection.client));
+                self.with_connection(socket, |shard, connection| shard.end_client(&mut connection.client));
             } else {
                 self.close(io, socket);
             }
@@ -241,10 +241,10 @@ impl Shard {
     }
 }
 
-fn with_existing<R>(call: &Call, parse: impl FnOnce(&Existing<'_>) -> R) -> R {
+fn with_existing<R>(call: &Call, parse: impl FnOnce(&FilterContext<'_>) -> R) -> R {
     call.here(|shard, _| {
         let is_user = &|user: &[u8]| shard.access.users.get(user).is_some();
-        parse(&Existing { databases: shard.config.databases as usize, is_user })
+        parse(&FilterContext { databases: shard.config.databases as usize, is_user })
     })
 }
 
@@ -254,8 +254,8 @@ async fn list(call: Rc<Call>) -> Result<Out, Error> {
     let clients = call.on_all_clients(|shard, io| shard.describe_all(io)).await;
     let clients = clients.into_iter().flatten().chain(links).collect();
     let text =
-        request.render(clients, call.client_id, call.most_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
-    written(call.proto, |out| {
+        request.render(clients, call.client_id, call.max_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
+    build_reply(call.proto, |out| {
         out.verbatim(&text);
         Ok(())
     })
@@ -317,7 +317,7 @@ async fn kill(call: Rc<Call>) -> Result<Out, Error> {
     let links = links(&call).await?;
     let killed = call.on_all_clients(move |shard, io| shard.kill(io, &wanted, asking)).await;
     let killed_links = kill_links(&call, links.into_iter().filter(|link| request.matches(link, asking))).await;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         request.write_reply(out, killed.iter().sum::<u64>() + killed_links);
         Ok(())
     })
@@ -329,7 +329,7 @@ pub(super) async fn kill_links(call: &Call, links: impl Iterator<Item = ClientIn
     if ids.is_empty() {
         return 0;
     }
-    let killed = ask_replication(&call.core, |answer| Control::Kill { clients: ids, answer });
+    let killed = ask_control(&call.core, |answer| Control::Kill { clients: ids, answer });
     killed.await.unwrap_or(0) as u64
 }
 
@@ -338,7 +338,7 @@ async fn pause(call: Rc<Call>) -> Result<Out, Error> {
     let request = PauseRequest::parse(&call.args(), now_ms as i64)?;
     if request.until_ms > 0 {
         let pause = Pause { until_ms: request.until_ms as u64, writes_only: request.mode == PauseMode::Write };
-        call.here(|shard, _| shard.no_script_is_busy())?;
+        call.here(|shard, _| shard.check_no_busy_script())?;
         call.on_all(|shard, _| shard.begin_pending_pause()).await;
         super::migrate::await_transfers(&call, pause.until_ms).await;
         let waited = await_writing_scripts(&call, pause.until_ms).await;

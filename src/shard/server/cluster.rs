@@ -11,13 +11,13 @@ use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
 use crate::keyspace::Keyspace;
-use crate::observe::cluster_view::{ClusterView, CoreNode};
+use crate::observe::cluster_view::{ClusterView, ShardNode};
 use crate::resp::{Args, Out};
 use crate::session::Routing;
 use crate::shard::Shard;
 use crate::shard::cluster::{NOT_ENABLED, await_removal, drop_slots, flush_slot};
 use crate::shard::control::{ClusterCommand, ClusterControl, Control};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::role::Role;
 use crate::slots::{self, SLOTS, SlotSet};
 use crate::transaction::locks::{Claims, Mode};
@@ -38,14 +38,14 @@ pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         }
         "getkeysinslot" => keys_in_slot(&call).await,
         "slot-stats" => super::slot_stats::slot_stats(&call).await,
-        _ if !config.cluster_enabled => describe_cores(&call, name).await,
-        "reset" | "replicate" => change_shard(&call, name).await,
-        _ => ask_machine(&call, name).await,
+        _ if !config.cluster_enabled => describe_shards_as_nodes(&call, name).await,
+        "reset" | "replicate" => reset_or_replicate(&call, name).await,
+        _ => ask_cluster_state_machine(&call, name).await,
     }
 }
 
 /// Passes a subcommand of CLUSTER or DEBUG to the cluster state machine.
-pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, Error> {
+pub(super) async fn ask_cluster_state_machine(call: &Call, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
@@ -70,10 +70,10 @@ pub(super) async fn ask_machine(call: &Call, name: &'static str) -> Result<Out, 
         from_primary: call.applied,
         holds_locks: call.locked,
     });
-    let reply = ask_replication(&call.core, |answer| Control::Cluster(ClusterControl::Command { command, answer }));
+    let reply = ask_control(&call.core, |answer| Control::Cluster(ClusterControl::Command { command, answer }));
     if lock.is_some() {
         // Unlock before the reply, which also waits for the disk and for any role change, and that needs the locks.
-        ask_replication(&call.core, |answer| Control::Cluster(ClusterControl::AwaitTopology(answer))).await;
+        ask_control(&call.core, |answer| Control::Cluster(ClusterControl::AwaitTopology(answer))).await;
         call.unlock(lock);
     }
     reply.await.ok_or(SHUTTING_DOWN)?
@@ -86,24 +86,24 @@ async fn has_keys(call: &Call, name: &str) -> bool {
     }
     // The state machine reports an invalid slot with its own error.
     let Ok(slot) = parse_slot(&call.args()) else { return false };
-    call.on(call.slots().core_of(slot), move |shard, _| shard.data.keyspace.has_keys_in(slot)).await.unwrap_or(true)
+    call.on(call.slots().shard_of(slot), move |shard, _| shard.data.keyspace.has_keys_in(slot)).await.unwrap_or(true)
 }
 
 /// Applies a SETSLOT from the primary, since Valkey replicates it. It changes no data, so a failure does not break the
 /// stream.
 async fn follow_set_slot(call: &Call) -> Result<Out, Error> {
     let follows = call.here(|shard, _| shard.config.cluster_enabled && shard.role() != Role::Restoring);
-    if follows && let Err(error) = ask_machine(call, "setslot").await {
+    if follows && let Err(error) = ask_cluster_state_machine(call, "setslot").await {
         warn!("A CLUSTER SETSLOT of the primary has no effect here: {}", String::from_utf8_lossy(error.message()));
     }
     call.ok()
 }
 
 /// Runs RESET or REPLICATE. A replica that becomes a primary without slots drops all its keys.
-async fn change_shard(call: &Call, name: &'static str) -> Result<Out, Error> {
+async fn reset_or_replicate(call: &Call, name: &'static str) -> Result<Out, Error> {
     let is_replica = || call.here(|shard, _| shard.cluster.topology().primary.is_some());
     let was_replica = is_replica();
-    let reply = ask_machine(call, name).await?;
+    let reply = ask_cluster_state_machine(call, name).await?;
     if was_replica && !is_replica() {
         let all: SlotSet = (0..SLOTS).collect();
         if call.locked {
@@ -126,7 +126,7 @@ async fn keys_in_slot(call: &Call) -> Result<Out, Error> {
         found
     };
     let found = look_at_slot(call, slot, collect).await?;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.array(found.len());
         found.iter().for_each(|key| out.bulk(key));
         Ok(())
@@ -139,7 +139,7 @@ async fn look_at_slot<R: Send + 'static>(
     slot: u16,
     look: impl FnOnce(&Keyspace) -> R + Send + 'static,
 ) -> Result<R, Error> {
-    call.on_locked(call.slots().core_of(slot), Claims::all(Mode::Shared), |shard, _| look(&shard.data.keyspace)).await
+    call.on_locked(call.slots().shard_of(slot), Claims::all(Mode::Shared), |shard, _| look(&shard.data.keyspace)).await
 }
 
 fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {
@@ -149,16 +149,16 @@ fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {
 async fn viewer(call: &Call) -> Viewer {
     let ((core, socket), uses_tls) = (call.sender, call.routing.has(Routing::TLS));
     let viewer = call.on(core, move |shard, _| {
-        let local = shard.clients.get(socket).and_then(|client| client.about.ends.local);
+        let local = shard.clients.get(socket).and_then(|client| client.identity.ends.local);
         Viewer { uses_tls, local_ip: local.map(|local| local.ip().to_canonical()) }
     });
     viewer.await.unwrap_or_default()
 }
 
-async fn describe_cores(call: &Call, name: &str) -> Result<Out, Error> {
+async fn describe_shards_as_nodes(call: &Call, name: &str) -> Result<Out, Error> {
     let local_ip = viewer(call).await.local_ip;
     let view = call.here(|shard, _| shard.cluster_view(local_ip));
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         match name {
             "slots" => view.write_slots(out),
             "shards" => view.write_shards(out),
@@ -179,12 +179,12 @@ impl Shard {
         } else {
             announced.clone()
         };
-        let nodes = (0..self.shards()).map(|shard| CoreNode {
+        let nodes = (0..self.shards()).map(|shard| ShardNode {
             id: self.shared.of(shard).node_id.clone(),
             // Start-up and CONFIG SET reject a base that leaves no port.
             port: self.config.core_port(shard as u32).unwrap_or(0),
             slots: self.slots.range_of(shard),
         });
-        ClusterView::of_cores(host, nodes.collect(), self.id, 0)
+        ClusterView::of_shards(host, nodes.collect(), self.id, 0)
     }
 }

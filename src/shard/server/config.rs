@@ -11,7 +11,7 @@ use crate::config::{self, Config, Origin};
 use crate::resp::Out;
 use crate::session::client::Client;
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, ask_replication, written};
+use crate::shard::fanout::{Call, ask_control, build_reply};
 use crate::shard::{Shard, configuration};
 
 pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
@@ -21,7 +21,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         "get" => {
             let patterns: Vec<&[u8]> = args.iter_from(2).collect();
             let found = call.here(|shard, _| config::get(&shard.config, &patterns));
-            return written(call.proto, |out| {
+            return build_reply(call.proto, |out| {
                 out.map(found.len());
                 for (name, value) in &found {
                     out.bulk_str(name);
@@ -36,7 +36,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
             info!("CONFIG REWRITE executed with success.");
         }
         "resetstat" => {
-            let reset = ask_replication(&call.core, Control::ResetFigures);
+            let reset = ask_control(&call.core, Control::ResetStats);
             call.on_all(|shard, _| {
                 shard.metrics.stats.reset();
                 shard.metrics.slots.reset_where(|_| true);
@@ -86,6 +86,6 @@ impl Shard {
 }
 
 fn is_local(client: &Client) -> bool {
-    client.about.unix_path.is_some()
-        || client.about.ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
+    client.identity.unix_path.is_some()
+        || client.identity.ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
 }

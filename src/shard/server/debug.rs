@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cluster::ask_machine;
+use super::cluster::ask_cluster_state_machine;
 use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
@@ -16,7 +16,7 @@ use crate::observe::digest::{self, Digest};
 use crate::resp::{Args, Out, Proto};
 use crate::shard::Shard;
 use crate::shard::control::{ClusterControl, Control};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask, ask_replication, written};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask, ask_control, build_reply};
 use crate::shard::slot_moves::{Need, move_slots};
 use crate::shard::transactions::multi::NOT_IN_BLOCK;
 use crate::slots::{self, SlotMap};
@@ -51,9 +51,9 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
             call.ok()
         }
         (b"set-active-expire", 3) => set_active_expire(&call).await,
-        (b"drop-cluster-packet-filter", 3) => ask_machine(&call, "drop-cluster-packet-filter").await,
-        (b"close-cluster-link-on-packet-drop", 3) => ask_machine(&call, "close-cluster-link-on-packet-drop").await,
-        (b"clusterlink", 5) => ask_machine(&call, "clusterlink").await,
+        (b"drop-cluster-packet-filter", 3) => ask_cluster_state_machine(&call, "drop-cluster-packet-filter").await,
+        (b"close-cluster-link-on-packet-drop", 3) => ask_cluster_state_machine(&call, "close-cluster-link-on-packet-drop").await,
+        (b"clusterlink", 5) => ask_cluster_state_machine(&call, "clusterlink").await,
         (b"slotmigration", 4) => crate::shard::migration::command(call.clone(), "slotmigration").await,
         (b"error", 3) => Err(Error::with(args.get(2))),
         (b"log", 3) => {
@@ -107,7 +107,7 @@ const HELP: &[&str] = &[
 ];
 
 fn help(call: &Call) -> Result<Out, Error> {
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.array(HELP.len());
         for line in HELP {
             out.simple(line);
@@ -126,7 +126,7 @@ async fn sleep(call: &Call) -> Result<Out, Error> {
     let others: Vec<_> = others.map(|shard| ask(&call.core, shard, move |_, _| std::thread::sleep(pause))).collect();
     call.here(|shard, io| {
         if shard.config.cluster_enabled {
-            shard.tell_replication(io, Control::Cluster(ClusterControl::Sleep(pause)));
+            shard.send_to_control(io, Control::Cluster(ClusterControl::Sleep(pause)));
         }
     });
     // Messages are sent at the end of a tick, so yield before this executor sleeps.
@@ -143,33 +143,33 @@ async fn reload(call: &Call) -> Result<Out, Error> {
     if call.locked {
         return Err(NOT_IN_BLOCK);
     }
-    let done = ask_replication(&call.core, |answer| Control::SaveNow { reloads: true, answer });
+    let done = ask_control(&call.core, |answer| Control::SaveNow { reloads: true, answer });
     done.await.ok_or(SHUTTING_DOWN)??;
     call.ok()
 }
 
 async fn object(call: &Call) -> Result<Out, Error> {
     let key = call.args().get(2).to_vec();
-    let owner = call.slots().core_of_key(&key);
+    let owner = call.slots().shard_of_key(&key);
     let database = call.database;
     let found =
         call.on_locked(owner, Claims::all(Mode::Shared), move |shard, _| shard.describe_object(database, &key)).await;
     let text = found?.ok_or(Error::NoSuchKey)?;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.simple(&text);
         Ok(())
     })
 }
 
 /// Parses the slot map from the arguments of DEBUG CORE-SLOTS.
-fn wanted_map(args: &Args<'_>, shards: usize) -> Result<SlotMap, Error> {
+fn parse_slot_map(args: &Args<'_>, shards: usize) -> Result<SlotMap, Error> {
     let below = |at: usize, end: usize| u16::try_from(int(args.opt(at)?).ok()?).ok().filter(|n| usize::from(*n) < end);
     let pins_at = (2..args.len()).find(|at| args.is(*at, "pin")).unwrap_or(args.len());
     let counts: Option<Vec<u16>> = (2..pins_at).map(|at| below(at, usize::MAX)).collect();
     let map = counts.filter(|counts| counts.len() == shards).and_then(|counts| SlotMap::with_counts(&counts));
     let pin = |at: usize| Some((below(at, slots::SLOTS.into())?, below(at + 1, shards)?.into()));
     let pins: Option<Vec<_>> = (pins_at + 1..args.len()).step_by(2).map(pin).collect();
-    Ok(map.ok_or(NOT_ALL_SLOTS)?.pinning(pins.ok_or(Error::text("ERR PIN takes pairs of a slot and a core"))?))
+    Ok(map.ok_or(NOT_ALL_SLOTS)?.with_pins(pins.ok_or(Error::text("ERR PIN takes pairs of a slot and a core"))?))
 }
 
 async fn core_slots(call: &Call) -> Result<Out, Error> {
@@ -179,14 +179,14 @@ async fn core_slots(call: &Call) -> Result<Out, Error> {
             // It would wait for its own locks.
             return Err(Error::text("ERR slots cannot move in a transaction"));
         }
-        let target = wanted_map(&args, call.shards())?;
+        let target = parse_slot_map(&args, call.shards())?;
         if args.len() > 2 + call.shards() && call.here(|shard, _| shard.config.core_endpoints) {
             return Err(Error::text("ERR a core with an endpoint has one range of slots, so none can be pinned"));
         }
         move_slots(&call.core, &target, Need::Required).await?;
     }
     let counts = call.here(|shard, _| shard.slot_counts());
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.array(counts.len());
         counts.iter().for_each(|count| out.int(*count as i64));
         Ok(())
@@ -199,12 +199,12 @@ async fn value_digests(call: &Call) -> Result<Out, Error> {
     let database = call.database;
     let mut digests = Vec::new();
     for key in keys {
-        let owner = slots.core_of_key(&key);
+        let owner = slots.shard_of_key(&key);
         let digest =
             call.on_locked(owner, Claims::all(Mode::Shared), move |shard, _| shard.value_digest(database, &key)).await;
         digests.push(digest?);
     }
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.array(digests.len());
         for digest in &digests {
             out.simple(&digest.hex());
@@ -221,7 +221,7 @@ async fn whole_digest(call: &Call) -> Result<Out, Error> {
     for (database, part) in parts.iter().flatten() {
         databases.entry(*database).or_default().join(part);
     }
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.simple(&digest::dataset_digest(databases).hex());
         Ok(())
     })
@@ -229,18 +229,18 @@ async fn whole_digest(call: &Call) -> Result<Out, Error> {
 
 async fn jmap(call: &Call) -> Result<Out, Error> {
     let lines = call.on_all(|shard, _| shard.table_map()).await;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.verbatim(&lines.concat());
         Ok(())
     })
 }
 
 /// Keys and bytes that a shard creates for DEBUG POPULATE before it yields.
-const POPULATED_A_TURN: usize = 1024;
-const POPULATED_A_TURN_BYTES: usize = 1024 * 1024;
+const POPULATE_KEYS_PER_TURN: usize = 1024;
+const POPULATE_BYTES_PER_TURN: usize = 1024 * 1024;
 
 /// Minimum memory per key, in addition to its prefix and its value's padding.
-const LEAST_KEY_BYTES: usize = 16;
+const MIN_KEY_BYTES: usize = 16;
 
 /// Runs DEBUG POPULATE over many turns, with all keys locked. As in Redis, the keys are not replicated: the command is
 /// meant for a primary without replicas.
@@ -252,13 +252,13 @@ async fn populate(call: &Call) -> Result<Out, Error> {
     if size as u64 > call.here(|shard, _| shard.config.max_bulk_bytes()) {
         return Err(STRING_TOO_LONG);
     }
-    let key_bytes = prefix.len() + size + LEAST_KEY_BYTES;
+    let key_bytes = prefix.len() + size + MIN_KEY_BYTES;
     if count.saturating_mul(key_bytes) as u64 > total_system_bytes() {
         return Err(Error::text("ERR OOM in dictTryExpand"));
     }
     let database = call.database;
     let lock = call.lock_all(Mode::Exclusive).await?;
-    let step = (POPULATED_A_TURN_BYTES / key_bytes).clamp(1, POPULATED_A_TURN);
+    let step = (POPULATE_BYTES_PER_TURN / key_bytes).clamp(1, POPULATE_KEYS_PER_TURN);
     for from in (0..count).step_by(step) {
         let (numbers, prefix) = (from..count.min(from + step), prefix.clone());
         call.on_all(move |shard, _| shard.populate(database, numbers.clone(), &prefix, size)).await;
@@ -275,7 +275,7 @@ fn amount(arg: &[u8]) -> Result<usize, Error> {
 fn protocol(call: &Call) -> Result<Out, Error> {
     let kind = call.args().get(2).to_ascii_lowercase();
     let is_resp3 = call.proto == Proto::Resp3;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         match kind.as_slice() {
             b"string" => out.bulk_str("Hello World"),
             b"integer" => out.int(12345),
@@ -326,7 +326,7 @@ fn protocol(call: &Call) -> Result<Out, Error> {
 
 async fn set_active_expire(call: &Call) -> Result<Out, Error> {
     let on = int(call.args().get(2))? != 0;
-    call.on_all(move |shard, _| shard.data.upkeep.leaves_expired = !on).await;
+    call.on_all(move |shard, _| shard.data.upkeep.active_expiry_disabled = !on).await;
     call.ok()
 }
 
@@ -352,7 +352,7 @@ impl Shard {
         // As in Redis, an expired key that has not been removed yet is shown.
         self.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
         let meta = self.data.view(database, self.now_ms, false).meta(key);
-        self.rest_expiry_mode();
+        self.reset_expiry_mode();
         let meta = meta?;
         let idle_s = meta.idle_ms / 1000;
         Some(format!(

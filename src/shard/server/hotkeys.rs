@@ -11,8 +11,8 @@ use crate::observe::hotkeys::{HotKeys, Options, write_report};
 use crate::resp::Out;
 use crate::runtime::Core;
 use crate::shard::Shard;
-use crate::shard::configuration::in_turn;
-use crate::shard::fanout::{Call, SHUTTING_DOWN, on_all, written};
+use crate::shard::configuration::with_config_lock;
+use crate::shard::fanout::{Call, SHUTTING_DOWN, on_all, build_reply};
 use crate::shard::metrics::read_times;
 
 pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
@@ -20,12 +20,12 @@ pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     match name {
         "start" => {
             let options = Options::parse(&call.args(), mode);
-            in_turn(&call.core, |core| start(core, options)).await.ok_or(SHUTTING_DOWN)??;
+            with_config_lock(&call.core, |core| start(core, options)).await.ok_or(SHUTTING_DOWN)??;
             call.ok()
         }
         "stop" => {
-            let was_active = in_turn(&call.core, stop).await.ok_or(SHUTTING_DOWN)?;
-            written(call.proto, |out| {
+            let was_active = with_config_lock(&call.core, stop).await.ok_or(SHUTTING_DOWN)?;
+            build_reply(call.proto, |out| {
                 if was_active {
                     out.ok()
                 } else {
@@ -35,12 +35,12 @@ pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
             })
         }
         "reset" => {
-            in_turn(&call.core, reset).await.ok_or(SHUTTING_DOWN)??;
+            with_config_lock(&call.core, reset).await.ok_or(SHUTTING_DOWN)??;
             call.ok()
         }
         _ => {
-            let per_shard = in_turn(&call.core, collect).await.ok_or(SHUTTING_DOWN)?;
-            written(call.proto, |out| {
+            let per_shard = with_config_lock(&call.core, collect).await.ok_or(SHUTTING_DOWN)?;
+            build_reply(call.proto, |out| {
                 write_report(out, &per_shard, read_times());
                 Ok(())
             })
@@ -50,11 +50,11 @@ pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 
 /// Starts a session. As in Redis, a session in progress is reported before invalid options.
 async fn start(core: Rc<Core<Shard>>, options: Result<Options, Error>) -> Outcome {
-    if is_ordinary(&core) && is_active(&core) {
+    if has_foreground_session(&core) && is_active(&core) {
         return Err(Error::text("ERR hotkey tracking session already in progress"));
     }
     let (options, now, hasher) = (options?, read_times(), RandomState::new());
-    if options.is_background && is_ordinary(&core) {
+    if options.is_background && has_foreground_session(&core) {
         return Err(Error::text("ERR hotkey tracking results are kept, reset them first"));
     }
     let fresh = move || HotKeys::new(options.clone(), now, hasher.clone(), random_u64());
@@ -70,7 +70,7 @@ async fn stop(core: Rc<Core<Shard>>) -> bool {
 }
 
 async fn reset(core: Rc<Core<Shard>>) -> Outcome {
-    if is_ordinary(&core) && is_active(&core) {
+    if has_foreground_session(&core) && is_active(&core) {
         return Err(Error::text("ERR hotkey tracking session in progress, stop tracking first"));
     }
     on_all(&core, |shard, _| shard.metrics.set_hot_keys(None)).await;
@@ -87,7 +87,7 @@ async fn collect(core: Rc<Core<Shard>>) -> Vec<HotKeys> {
 }
 
 /// Returns whether there is a session, active or not, that was started without BACKGROUND.
-fn is_ordinary(core: &Core<Shard>) -> bool {
+fn has_foreground_session(core: &Core<Shard>) -> bool {
     core.with(|shard, _| shard.metrics.hot_keys().is_some_and(|run| !run.is_background()))
 }
 

@@ -21,7 +21,7 @@ use crate::pubsub::Kind;
 use crate::resp::Out;
 use crate::runtime::DriverKind;
 use crate::session::client::{Connection, PauseReason};
-use crate::shard::fanout::{Call, written};
+use crate::shard::fanout::{Call, build_reply};
 use crate::shard::{Shard, ShardIo};
 
 /// The statistics that one shard reports.
@@ -64,7 +64,7 @@ pub async fn info(call: Rc<Call>) -> Result<Out, Error> {
     if node.server.mode == Mode::Sentinel {
         node.sentinel = Some(sentinel::info(&call).await?);
     }
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.verbatim(&info::render(&node, &sections));
         Ok(())
     })
@@ -77,7 +77,7 @@ pub async fn memory(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         return call.ok();
     }
     let figures = gather(&call).await?.memory;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         match name {
             "stats" => memory_report::write_stats(out, &figures),
             "doctor" => out.verbatim(&memory_report::doctor(&figures)),
@@ -133,14 +133,14 @@ impl Shard {
             blocked: self.transactions.blocked().len(),
             with_timeout: self.transactions.blocked().with_timeout(),
             blocking_keys: self.transactions.waiters().keys(),
-            blocking_keys_on_nokey: self.transactions.waiters().keys_to_go(),
+            blocking_keys_on_nokey: self.transactions.waiters().keys_woken_by_deletion(),
             client_bytes: 0,
             max_input: 0,
             max_output: 0,
             stale_basis_points: keys.expired_stale_basis_points,
             above_limit_ms: above_limit.as_millis() as u64,
             changes: self.data.changes,
-            garbage: self.waiting_to_be_freed(),
+            garbage: self.pending_frees(),
             snapshot: self.snapshot_info(),
             last_snapshot_s: self.last_snapshot_s(),
             subscribers: self.pubsub.registry.clients(),
@@ -215,12 +215,12 @@ impl Shard {
                 last_snapshot_s: reports.iter().filter_map(|report| report.last_snapshot_s).max(),
             },
             gauges: StatGauges {
-                journal_pending_bytes: self.shared.sequencer.behind_bytes() as u64,
+                journal_pending_bytes: self.shared.sequencer.unmerged_bytes() as u64,
                 expired_stale_percent: total(|report| report.stale_basis_points) as f64 / 100.0 / reports.len() as f64,
                 pubsub_channels: self.pubsub.registry.names(Kind::Channel).len() as u64,
                 pubsub_patterns: self.pubsub.registry.names(Kind::Pattern).len() as u64,
                 pubsub_shard_channels: self.pubsub.registry.names(Kind::ShardChannel).len() as u64,
-                own_expiries: total(|report| report.own_expiries as u64),
+                replica_expiring_keys: total(|report| report.own_expiries as u64),
                 migrate_links: total(|report| report.migrate_links as u64),
                 tracking_keys: total(|report| report.tracked_keys as u64),
                 tracking_items: total(|report| report.tracked_items as u64),
@@ -318,7 +318,7 @@ impl Shard {
             used,
             rss,
             lua: reports.iter().map(|report| report.lua_bytes as u64).sum(),
-            scripts: self.shared.scripts.figures(),
+            scripts: self.shared.scripts.stats(),
             peak: memory::peak_bytes() as u64,
             startup: self.shared.startup_memory.load(Ordering::Relaxed) as u64,
             allocator_allocated: used,

@@ -9,10 +9,10 @@ use super::saving::sync_log;
 use crate::base::random::random_u64;
 use crate::commands::Error;
 use crate::commands::options::int;
-use crate::keyspace::{Kind, Met, Next, cursor_of, first_position, position_of, slot_at};
+use crate::keyspace::{Kind, ScannedKey, Next, cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::{Shard, ShardIo};
 use crate::slots::SLOTS;
 use crate::transaction::locks::{Claims, Mode};
@@ -27,7 +27,7 @@ pub async fn dbsize(call: Rc<Call>) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Shared).await?;
     let sizes = call.on_all(move |shard, _| shard.visible_keys(database)).await;
     call.unlock(lock);
-    written(call.proto, |writer| {
+    build_reply(call.proto, |writer| {
         writer.int(sizes.iter().sum::<usize>() as i64);
         Ok(())
     })
@@ -58,7 +58,7 @@ pub async fn flush_all(call: Rc<Call>) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
     let changes = flush(&call, 0..databases).await;
     // Sent under the lock, so that every snapshot of later writes counts as newer than the empty one.
-    let emptied = ask_replication(&call.core, |answer| Control::Emptied { changes, answer });
+    let emptied = ask_control(&call.core, |answer| Control::FlushedAll { changes, answer });
     call.unlock(lock);
     let logged = sync_log(&call).await;
     let saved = emptied.await.ok_or(SHUTTING_DOWN)?.and(logged);
@@ -86,7 +86,7 @@ async fn flush(call: &Call, databases: Range<usize>) -> u64 {
         .on_all(move |shard, io| {
             shard.flush(databases.clone());
             shard.fail_imports(io);
-            shard.tell_flush(io, id);
+            shard.announce_flush(io, id);
             (shard.data.changes, shard.caching.clients > 0)
         })
         .await;
@@ -110,7 +110,7 @@ impl Shard {
     fn flush(&mut self, databases: Range<usize>) {
         self.data.own_expiries.move_databases(|db| (!databases.contains(&db)).then_some(db));
         for database in databases {
-            self.database_changes(database, None);
+            self.touch_watched_keys(database, None);
             self.data.changes += self.data.keyspace.len(database) as u64;
             let garbage = self.data.keyspace.flush(database);
             self.discard(garbage);
@@ -130,7 +130,7 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
             loop {
                 let now_ms = shard.now();
                 let next =
-                    shard.data.keyspace.scan(database, cursor, usize::MAX, now_ms, |Met { key, is_due, .. }| {
+                    shard.data.keyspace.scan(database, cursor, usize::MAX, now_ms, |ScannedKey { key, is_due, .. }| {
                         if !is_due
                             && !shard.data.importing.hides(key)
                             && (pattern == b"*" || glob::matches(&pattern, key, glob::Case::Sensitive))
@@ -146,7 +146,7 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
         })
         .await;
     call.unlock(lock);
-    written(call.proto, |writer| {
+    build_reply(call.proto, |writer| {
         writer.array(found.iter().map(Vec::len).sum());
         for key in found.iter().flatten() {
             writer.bulk(key);
@@ -178,7 +178,7 @@ pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
         }
     }
     call.unlock(lock);
-    written(call.proto, |writer| {
+    build_reply(call.proto, |writer| {
         match &key {
             Some(key) => writer.bulk(key),
             None => writer.null(),
@@ -221,7 +221,7 @@ impl ScanOptions {
         self.pattern.as_deref()
     }
 
-    fn wants(&self, met: &Met<'_>) -> bool {
+    fn wants(&self, met: &ScannedKey<'_>) -> bool {
         self.kind.is_none_or(|kind| kind == met.kind)
             && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, met.key, glob::Case::Sensitive))
     }
@@ -231,7 +231,7 @@ impl ScanOptions {
 struct Page {
     keys: Vec<Vec<u8>>,
     /// Number of keys examined, matching or not.
-    passed: usize,
+    examined: usize,
     next: Next,
 }
 
@@ -269,7 +269,7 @@ pub async fn scan_range(
         found.extend(page.keys);
         (cursor, left) = match page.next {
             Next::At(at) => (at, 0),
-            Next::End if run_end < end => (first_position(run_end), left.saturating_sub(page.passed)),
+            Next::End if run_end < end => (first_position(run_end), left.saturating_sub(page.examined)),
             Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
         };
     }
@@ -277,7 +277,7 @@ pub async fn scan_range(
 }
 
 pub fn write_page(call: &Call, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Error> {
-    written(call.proto, |writer: &mut Writer<'_>| {
+    build_reply(call.proto, |writer: &mut Writer<'_>| {
         writer.array(2);
         writer.bulk_str(cursor);
         writer.array(keys.len());
@@ -300,6 +300,6 @@ impl Shard {
         due.iter().for_each(|key| {
             view.exists(key);
         });
-        Page { keys, passed, next }
+        Page { keys, examined: passed, next }
     }
 }

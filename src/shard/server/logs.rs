@@ -10,7 +10,7 @@ use crate::observe::latency::{self, LatencyMonitor};
 use crate::observe::latency_report::{self, DoctorInput};
 use crate::observe::stats::{CommandStats, ShardStats};
 use crate::resp::Out;
-use crate::shard::fanout::{Call, written};
+use crate::shard::fanout::{Call, build_reply};
 
 pub async fn slowlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
@@ -36,7 +36,7 @@ async fn log_command(call: &Call, id: CommandId, kind: &[u8]) -> Result<Out, Err
     }
     let logs = call.on_all(move |shard, _| shard.metrics.log(kind).entries()).await;
     let merged = commandlog::merge(logs, call.here(|shard, _| shard.metrics.log(kind).max_len()));
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         match name {
             "get" => commandlog::write_get(out, &merged, count),
             _ => commandlog::write_len(out, &merged),
@@ -63,7 +63,7 @@ pub async fn latency(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     for monitor in &monitors {
         merged.merge(monitor);
     }
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         match name {
             "history" => latency::write_history(out, &merged, args.get(2)),
             "latest" => latency::write_latest(out, &merged),
@@ -83,7 +83,7 @@ async fn histogram(call: &Call) -> Result<Out, Error> {
     }
     let wanted: Vec<&[u8]> = args.iter_from(2).collect();
     let commands: &[CommandStats] = merged.commands();
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         latency::write_histogram(out, &names, commands, &wanted);
         Ok(())
     })

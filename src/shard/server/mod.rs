@@ -68,13 +68,13 @@ impl Shard {
             return self.start_call(client, id, args, sentinel::command);
         }
         if self.gates.cluster
-            && !client.session.modes.applies
+            && !client.session.modes.from_primary
             && let Some(error) = refusal_in_cluster(server)
         {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }
         if matches!(server, Server::Save | Server::ReplicaOf | Server::Failover)
-            && let Err(error) = self.no_script_is_busy()
+            && let Err(error) = self.check_no_busy_script()
         {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }
@@ -85,7 +85,7 @@ impl Shard {
             Server::Ping => self.answer(client, id, args, |shard, client, out| {
                 shard.disk_trouble()?;
                 if !client.session.modes.in_block {
-                    shard.node_is_not_busy()?;
+                    shard.check_node_not_busy()?;
                 }
                 session::ping(client, args, out)
             }),
@@ -126,7 +126,7 @@ impl Shard {
                 module(shard.commands.get(id).name, &mut Writer::new(out, client.session.proto))
             }),
             Server::Command => self.answer(client, id, args, |shard, client, out| {
-                let mut out = Writer::new(out, client.session.proto).up_to(shard.dispatch.most_reply_bytes);
+                let mut out = Writer::new(out, client.session.proto).with_limit(shard.dispatch.max_reply_bytes);
                 introspect::execute(&shard.commands, id, args, &mut out)
             }),
             Server::Discard | Server::Exec | Server::Multi | Server::Unwatch | Server::Watch => {

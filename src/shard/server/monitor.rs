@@ -6,7 +6,7 @@ use crate::base::clock;
 use crate::commands::Error;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
-use crate::commands::secrets::Shown;
+use crate::commands::secrets::RedactedArgs;
 use crate::observe::monitor::{self, Source};
 use crate::resp::{Args, Out, Writer};
 use crate::runtime::SocketId;
@@ -64,7 +64,7 @@ impl Shard {
         self.notify_all(io, || Notice::Monitors(count));
     }
 
-    pub(in crate::shard) fn count_monitors(&mut self, core: usize, count: usize) {
+    pub(in crate::shard) fn set_monitor_count(&mut self, core: usize, count: usize) {
         self.monitors.everywhere[core] = count;
         self.set_gates();
     }
@@ -78,16 +78,16 @@ impl Shard {
         args: &Args<'_>,
     ) {
         let address = client.address();
-        let source = match &client.about.unix_path {
+        let source = match &client.identity.unix_path {
             Some(path) => Source::Unix(path),
             None => Source::Tcp(&address),
         };
         let line = self.monitor_line(client.session.database, source, id, args);
         if client.monitor {
-            self.show(client, &line);
+            self.write_monitor_line(client, &line);
         }
         self.send_to_monitors(io, &line);
-        self.hold_back(io, client);
+        self.apply_backpressure(io, client);
     }
 
     pub(in crate::shard) fn monitor_line(
@@ -98,7 +98,7 @@ impl Shard {
         args: &Args<'_>,
     ) -> Out {
         let mut line = Out::default();
-        let shown = Shown::of(Some(self.commands.get(id)), args);
+        let shown = RedactedArgs::of(Some(self.commands.get(id)), args);
         monitor::write_line(&mut line.buf, clock::unix_us(), database, source, &shown);
         line
     }
@@ -116,20 +116,20 @@ impl Shard {
     pub(in crate::shard) fn show_to_monitors(&mut self, line: &Out) {
         for at in 0..self.monitors.here.len() {
             let socket = self.monitors.here[at];
-            self.with_connection(socket, |shard, connection| shard.show(&mut connection.client, line));
+            self.with_connection(socket, |shard, connection| shard.write_monitor_line(&mut connection.client, line));
         }
     }
 
     /// Writes a line to one monitor. CLIENT REPLY silences these lines like replies.
-    fn show(&mut self, client: &mut Client, line: &Out) {
+    fn write_monitor_line(&mut self, client: &mut Client, line: &Out) {
         if client.output.muted || client.session.reply_mode != ReplyMode::On {
             return;
         }
         if client.session.modes.in_block && client.block.running.is_none() {
             // The monitor's own block is running, so the line must follow the reply to EXEC.
-            return self.pubsub.keep_for(client, line);
+            return self.pubsub.defer_for(client, line);
         }
-        self.clients.ready_output(client);
+        self.clients.ensure_output_buffer(client);
         // A slow monitor cannot pause the clients that it watches, so its output always has a limit.
         let limit = match self.config.client_output_buffer_limit.normal.hard_bytes {
             0 => OUTPUT_PAUSE_BYTES as u64,

@@ -17,7 +17,7 @@ use crate::pubsub::{Change, Counts, Kind, Registry};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
-use crate::shard::fanout::{Call, written};
+use crate::shard::fanout::{Call, build_reply};
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::types::glob::{self, Case};
 
@@ -62,7 +62,7 @@ fn write_confirmation(out: &mut Writer<'_>, kind: Kind, change: Change, name: Op
         Some(name) => out.bulk(name),
         None => out.null(),
     }
-    out.int(counts.confirmed(kind) as i64);
+    out.int(counts.for_confirmation(kind) as i64);
 }
 
 fn names(args: &Args<'_>) -> Vec<Bytes> {
@@ -70,7 +70,7 @@ fn names(args: &Args<'_>) -> Vec<Bytes> {
 }
 
 /// Returns the distinct `names` that the client is not yet subscribed to.
-fn unknown(registry: &Registry, kind: Kind, client: SocketId, names: &[Bytes]) -> Arc<[Bytes]> {
+fn new_subscriptions(registry: &Registry, kind: Kind, client: SocketId, names: &[Bytes]) -> Arc<[Bytes]> {
     let mut seen = hashbrown::HashSet::new();
     let is_new = |name: &&Bytes| !registry.is_subscribed(kind, name, client) && seen.insert((*name).clone());
     names.iter().filter(is_new).cloned().collect()
@@ -79,7 +79,7 @@ fn unknown(registry: &Registry, kind: Kind, client: SocketId, names: &[Bytes]) -
 /// Notifies every other shard of added or removed subscriptions, and waits until all have applied them.
 async fn announce(call: &Call, kind: Kind, names: Arc<[Bytes]>, change: Change) {
     let owner = call.here(|shard, _| shard.id);
-    call.on_all(move |shard, _| shard.hear(owner, kind, &names, change)).await;
+    call.on_all(move |shard, _| shard.on_subscription_change(owner, kind, &names, change)).await;
 }
 
 /// Runs SUBSCRIBE or a variant when other shards must be notified first.
@@ -95,8 +95,8 @@ async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]
         shard.with_connection(call.socket, |shard, connection| {
             let client = &mut connection.client;
             let mut out = Out::default();
-            shard.join(client, kind, &names, &mut out);
-            shard.unmuted(client, out)
+            shard.add_subscriptions(client, kind, &names, &mut out);
+            shard.confirm_from_task(client, out)
         })
     });
     if confirmed.is_none() {
@@ -109,9 +109,9 @@ async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]
 impl Shard {
     // Other shards
 
-    pub(in crate::shard) fn hear(&mut self, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
+    pub(in crate::shard) fn on_subscription_change(&mut self, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
         if self.id != owner {
-            names.iter().for_each(|name| self.pubsub.registry.announced(kind, name, owner, change));
+            names.iter().for_each(|name| self.pubsub.registry.on_announcement(kind, name, owner, change));
         }
     }
 
@@ -122,8 +122,8 @@ impl Shard {
 
     /// Ends all subscriptions of a disconnecting client.
     #[cold]
-    pub(in crate::shard) fn leave_all(&mut self, io: &mut ShardIo, client: SocketId) {
-        for (kind, names) in self.leave(client) {
+    pub(in crate::shard) fn unsubscribe_all(&mut self, io: &mut ShardIo, client: SocketId) {
+        for (kind, names) in self.remove_subscriptions(client) {
             self.announce(io, kind, names, Change::Left);
         }
     }
@@ -133,7 +133,7 @@ impl Shard {
         let (kind, mut left) = (Kind::ShardChannel, Vec::new());
         for name in names {
             let mut subscribers = Vec::new();
-            self.pubsub.registry.reached(kind, name, |_, topic| subscribers.extend(topic.subscribers()));
+            self.pubsub.registry.for_each_match(kind, name, |_, topic| subscribers.extend(topic.subscribers()));
             for socket in subscribers {
                 self.pubsub.registry.unsubscribe(kind, name, socket);
                 left.push(name.clone());
@@ -147,7 +147,7 @@ impl Shard {
                         Some(name),
                         counts,
                     );
-                    shard.tell(client, &out);
+                    shard.push_message(client, &out);
                     client.subscribed = counts.total() > 0;
                 });
             }
@@ -158,7 +158,7 @@ impl Shard {
     }
 
     /// Removes a client's subscriptions from this shard's registry and returns them.
-    fn leave(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
+    fn remove_subscriptions(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
         let left = self.pubsub.registry.leave(client);
         let of = |wanted: Kind| left.iter().filter(|(kind, _)| *kind == wanted).map(|(_, name)| name.clone()).collect();
         [Kind::Channel, Kind::Pattern, Kind::ShardChannel]
@@ -176,18 +176,18 @@ impl Shard {
         }
         let started = clock::ticks();
         let names = names(args);
-        let fresh = unknown(&self.pubsub.registry, kind, client.socket, &names);
+        let fresh = new_subscriptions(&self.pubsub.registry, kind, client.socket, &names);
         if self.shards() > 1 && !fresh.is_empty() {
             return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
         }
         let mut out = Out::default();
-        self.join(client, kind, &names, &mut out);
+        self.add_subscriptions(client, kind, &names, &mut out);
         self.confirm(client, &out);
-        self.book(client, id, args, started, out.len());
+        self.record_command(client, id, args, started, out.len());
     }
 
     /// Subscribes a client and writes the confirmations.
-    fn join(&mut self, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
+    fn add_subscriptions(&mut self, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
         let registry = &mut self.pubsub.registry;
         for name in names {
             registry.subscribe(kind, name.clone(), client.socket);
@@ -203,12 +203,12 @@ impl Shard {
         let left = self.end_subscriptions(client, kind, args, &mut out);
         if self.shards() == 1 || left.is_empty() {
             self.confirm(client, &out);
-            return self.book(client, id, args, started, out.len());
+            return self.record_command(client, id, args, started, out.len());
         }
         self.start_call(client, id, args, move |call| async move {
             announce(&call, kind, left, Change::Left).await;
             let unmuted = |shard: &mut Shard, _: &mut ShardIo| {
-                shard.with_connection(call.socket, |shard, connection| shard.unmuted(&mut connection.client, out))
+                shard.with_connection(call.socket, |shard, connection| shard.confirm_from_task(&mut connection.client, out))
             };
             Ok(call.here(unmuted).unwrap_or_default())
         });
@@ -237,7 +237,7 @@ impl Shard {
     /// Sends a client confirmations, which CLIENT REPLY does not silence.
     fn confirm(&mut self, client: &mut Client, out: &Out) {
         if client.output.muted {
-            return self.pubsub.keep_for(client, out);
+            return self.pubsub.defer_for(client, out);
         }
         self.reply(client, |writer| {
             writer.out().append(out);
@@ -246,15 +246,15 @@ impl Shard {
     }
 
     /// Returns confirmations for a task to reply with. For a muted client, pushes them directly and returns nothing.
-    fn unmuted(&mut self, client: &mut Client, out: Out) -> Out {
+    fn confirm_from_task(&mut self, client: &mut Client, out: Out) -> Out {
         if !client.output.muted {
             return out;
         }
-        self.tell(client, &out);
+        self.push_message(client, &out);
         Out::default()
     }
 
-    pub(in crate::shard) fn book(
+    pub(in crate::shard) fn record_command(
         &mut self,
         client: &mut Client,
         id: CommandId,
@@ -271,13 +271,13 @@ impl Shard {
 
     /// Runs RESET for a subscriber. Replies once all shards know that its subscriptions have ended.
     pub(super) fn reset_subscriber(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let left = self.leave(client.socket);
+        let left = self.remove_subscriptions(client.socket);
         client.subscribed = false;
         self.start_call(client, id, args, move |call| async move {
             for (kind, names) in left {
                 announce(&call, kind, names, Change::Left).await;
             }
-            written(call.proto, |out| {
+            build_reply(call.proto, |out| {
                 out.simple("RESET");
                 Ok(())
             })

@@ -4,17 +4,17 @@ use std::rc::Rc;
 
 use tracing::info;
 
-use crate::commands::blocking::{AtTimeout, until_of_millis};
+use crate::commands::blocking::{TimeoutReply, deadline_from_millis};
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
-use crate::commands::replication::{Answered, primary_address, replconf};
+use crate::commands::replication::{ReplconfReply, primary_address, replconf};
 use crate::commands::{self, Error};
 use crate::config::PrimaryAddress;
 use crate::observe::replication::{Failover, LinkState, LinkStatus, ReplicaState, Status};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::control::{Control, Durability, WaitFor};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::NO_FILE;
 use crate::shard::{Shard, ShardIo};
@@ -31,7 +31,7 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
 /// Returns the replication status. A replica has no link while it loads its files or changes its primary, and must not
 /// be reported as a primary then.
 pub async fn status(call: &Call) -> Result<Status, Error> {
-    let mut status = ask_replication(&call.core, Control::Status).await.ok_or(SHUTTING_DOWN)?;
+    let mut status = ask_control(&call.core, Control::Status).await.ok_or(SHUTTING_DOWN)?;
     if status.link.is_none() {
         let down = |PrimaryAddress { host, port }| LinkStatus {
             host,
@@ -56,7 +56,7 @@ pub async fn replica_of(call: Rc<Call>) -> Result<Out, Error> {
     }
     let wanted = target.clone();
     let changed = role_change::replica_of(&call, target).await?;
-    let who = call.here(|shard, _| shard.describe_asking(&call));
+    let who = call.here(|shard, _| shard.describe_caller(&call));
     match (&wanted, changed) {
         (None, true) => info!("MASTER MODE enabled (user request from '{who}')"),
         (Some(primary), true) => {
@@ -67,7 +67,7 @@ pub async fn replica_of(call: Rc<Call>) -> Result<Out, Error> {
             info!(
                 "REPLICAOF would result into synchronization with the master we are already connected with. No operation performed."
             );
-            return written(call.proto, |out| {
+            return build_reply(call.proto, |out| {
                 out.simple("OK Already connected to specified master");
                 Ok(())
             });
@@ -79,7 +79,7 @@ pub async fn replica_of(call: Rc<Call>) -> Result<Out, Error> {
 /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
 pub async fn failover(call: Rc<Call>) -> Result<Out, Error> {
     let request = commands::replication::failover(&call.args())?;
-    let done = ask_replication(&call.core, |answer| Control::FailOver { request, answer });
+    let done = ask_control(&call.core, |answer| Control::FailOver { request, answer });
     done.await.ok_or(SHUTTING_DOWN)?.map_err(Error::text)?;
     call.ok()
 }
@@ -88,7 +88,7 @@ pub async fn failover(call: Rc<Call>) -> Result<Out, Error> {
 
 pub async fn role(call: Rc<Call>) -> Result<Out, Error> {
     let status = status(&call).await?;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         write_role(out, &status);
         Ok(())
     })
@@ -124,11 +124,11 @@ fn write_role(out: &mut Writer<'_>, status: &Status) {
 
 impl Shard {
     pub(super) fn replconf(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let mut capabilities = client.about.capabilities.take().unwrap_or_default();
+        let mut capabilities = client.identity.capabilities.take().unwrap_or_default();
         let outcome = replconf(&mut capabilities, args);
-        client.about.capabilities = Some(capabilities);
+        client.identity.capabilities = Some(capabilities);
         self.answer(client, id, args, |_, client, out| {
-            if outcome? == Answered::Ok {
+            if outcome? == ReplconfReply::Ok {
                 Writer::new(out, client.session.proto).ok();
             }
             Ok(())
@@ -141,16 +141,16 @@ impl Shard {
         if client.monitor {
             return;
         }
-        let capabilities = client.about.capabilities.take().unwrap_or_default();
+        let capabilities = client.identity.capabilities.take().unwrap_or_default();
         self.hand_over(client, args, *capabilities);
     }
 
     /// Describes the calling client for a log line.
-    fn describe_asking(&self, call: &Call) -> String {
+    fn describe_caller(&self, call: &Call) -> String {
         let asking =
             self.clients.iter().map(|connection| &connection.client).find(|client| client.id == call.client_id);
         match asking {
-            Some(client) => format!("id={} addr={} name={}", client.id, client.address(), client.about.name),
+            Some(client) => format!("id={} addr={} name={}", client.id, client.address(), client.identity.name),
             None => format!("id={}", call.client_id),
         }
     }
@@ -166,9 +166,9 @@ impl Shard {
             Ok((replicas, timeout_ms)) => {
                 // As in Redis, a client that has not written has nothing to wait for.
                 let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
-                let who = self.wait_for_replicas(io, client, id, args, AtTimeout::Int(0));
+                let who = self.wait_for_replicas(io, client, id, args, TimeoutReply::Int(0));
                 let place = Durability::Memory;
-                self.tell_replication(io, Control::Wait { who, replicas, place, target, timeout_ms });
+                self.send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
             }
         }
     }
@@ -181,9 +181,9 @@ impl Shard {
             Ok(_) if client.session.modes.in_block => self.start_call(client, id, args, count_on_disks),
             Ok((local, replicas, timeout_ms)) => {
                 let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
-                let who = self.wait_for_replicas(io, client, id, args, AtTimeout::Pair(0, 0));
+                let who = self.wait_for_replicas(io, client, id, args, TimeoutReply::Pair(0, 0));
                 let place = Durability::Disk { local };
-                self.tell_replication(io, Control::Wait { who, replicas, place, target, timeout_ms });
+                self.send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
             }
         }
     }
@@ -197,7 +197,7 @@ impl Shard {
         let replicas = int(args.get(2))?;
         let replicas =
             usize::try_from(replicas).map_err(|_| Error::text("ERR value is out of range, must be positive"))?;
-        let until_ms = until_of_millis(args.get(3), self.now_ms)?;
+        let until_ms = deadline_from_millis(args.get(3), self.now_ms)?;
         if self.role().is_replica() {
             return Err(WAITAOF_ON_REPLICA);
         }
@@ -219,7 +219,7 @@ impl Shard {
             return Err(WAIT_ON_REPLICA);
         }
         let wanted = int(args.get(1))?;
-        let until_ms = until_of_millis(args.get(2), self.now_ms)?;
+        let until_ms = deadline_from_millis(args.get(2), self.now_ms)?;
         let timeout_ms = until_ms.map_or(0, |until_ms| until_ms - self.now_ms);
         Ok((usize::try_from(wanted).unwrap_or(0), timeout_ms))
     }
@@ -229,7 +229,7 @@ impl Shard {
 pub async fn count_acknowledged(call: Rc<Call>) -> Result<Out, Error> {
     let (wanted, target) = call.here(|shard, io| (shard.parse_wait(&call.args()), shard.written_so_far(io)));
     wanted?;
-    let count = ask_replication(&call.core, |answer| Control::CountAcknowledged { target, answer });
+    let count = ask_control(&call.core, |answer| Control::CountAcknowledged { target, answer });
     let replicas = count.await.flatten().ok_or(WAIT_ON_REPLICA)?.replicas;
     call.int(replicas as i64)
 }
@@ -237,9 +237,9 @@ pub async fn count_acknowledged(call: Rc<Call>) -> Result<Out, Error> {
 /// Runs WAITAOF inside a block, without waiting.
 pub async fn count_on_disks(call: Rc<Call>) -> Result<Out, Error> {
     let target = call.here(|shard, io| shard.written_so_far(io));
-    let count = ask_replication(&call.core, |answer| Control::CountAcknowledged { target, answer });
+    let count = ask_control(&call.core, |answer| Control::CountAcknowledged { target, answer });
     let acknowledged = count.await.flatten().ok_or(WAITAOF_ON_REPLICA)?;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.array(2);
         out.int(acknowledged.local.into());
         out.int(acknowledged.replicas as i64);

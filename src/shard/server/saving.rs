@@ -5,11 +5,11 @@ use std::rc::Rc;
 use crate::commands::Error;
 use crate::resp::Out;
 use crate::shard::control::{Control, SaveOrder};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication, written};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
 
 /// Runs SAVE. Unlike in Redis, other clients are served meanwhile.
 pub async fn save(call: Rc<Call>) -> Result<Out, Error> {
-    let saved = ask_replication(&call.core, |answer| Control::SaveNow { reloads: false, answer });
+    let saved = ask_control(&call.core, |answer| Control::SaveNow { reloads: false, answer });
     saved.await.ok_or(SHUTTING_DOWN)??;
     call.ok()
 }
@@ -39,13 +39,13 @@ pub(super) async fn sync_log(call: &Call) -> Result<(), Error> {
         shard.close_log(io);
         shard.shared.sequencer.next()
     });
-    ask_replication(&call.core, |answer| Control::SyncLog { number, answer }).await.ok_or(SHUTTING_DOWN)?
+    ask_control(&call.core, |answer| Control::SyncLog { number, answer }).await.ok_or(SHUTTING_DOWN)?
 }
 
 async fn begin(call: &Call, order: SaveOrder) -> Result<Out, Error> {
-    let begun = ask_replication(&call.core, |answer| Control::Save { order, answer });
+    let begun = ask_control(&call.core, |answer| Control::Save { order, answer });
     let reply = begun.await.ok_or(SHUTTING_DOWN)??;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.simple(reply);
         Ok(())
     })

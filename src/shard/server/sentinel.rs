@@ -6,7 +6,7 @@ use crate::commands::Error;
 use crate::resp::{Out, OwnedArgs};
 use crate::shard::Shard;
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_replication};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control};
 
 impl Shard {
     /// Whether this process is a Sentinel: it has clients and no keys.
@@ -29,5 +29,5 @@ pub async fn info(call: &Call) -> Result<String, Error> {
 
 async fn ask(call: &Call, args: OwnedArgs) -> Result<Out, Error> {
     let proto = call.proto;
-    ask_replication(&call.core, |answer| Control::Sentinel { args, proto, answer }).await.ok_or(SHUTTING_DOWN)?
+    ask_control(&call.core, |answer| Control::Sentinel { args, proto, answer }).await.ok_or(SHUTTING_DOWN)?
 }

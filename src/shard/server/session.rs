@@ -95,7 +95,7 @@ impl Shard {
         if !client.session.is_authenticated() {
             return Err(HELLO_NOAUTH);
         }
-        client.about.name = name.unwrap_or_else(|| std::mem::take(&mut client.about.name));
+        client.identity.name = name.unwrap_or_else(|| std::mem::take(&mut client.identity.name));
         client.session.proto = proto.unwrap_or(client.session.proto);
         let role = if self.config.replicaof.is_some() { "replica" } else { "master" };
         write_hello(
@@ -143,11 +143,11 @@ impl Shard {
             Writer::new(out, client.session.proto).ok();
             Ok(())
         });
-        self.end(client);
+        self.end_client(client);
     }
 
     /// Returns whether the process is shutting down, in which case no new work is started.
-    pub fn ending(&self) -> bool {
+    pub fn is_shutting_down(&self) -> bool {
         self.shared.stopping.load(Ordering::Relaxed)
     }
 }

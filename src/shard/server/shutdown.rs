@@ -11,7 +11,7 @@ use tracing::warn;
 use crate::commands::Error;
 use crate::resp::Out;
 use crate::shard::control::{Control, Shutdown};
-use crate::shard::fanout::{Call, ask_replication};
+use crate::shard::fanout::{Call, ask_control};
 use crate::shard::{Message, Shard, ShardIo};
 
 pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
@@ -22,19 +22,19 @@ pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
         return Err(Error::Syntax);
     }
     if has("abort") {
-        let aborted = ask_replication(&call.core, Control::AbortShutdown);
+        let aborted = ask_control(&call.core, Control::AbortShutdown);
         return match aborted.await {
             Some(true) => call.ok(),
             Some(false) | None => Err(Error::text("ERR No shutdown in progress.")),
         };
     }
     if !has("nosave") {
-        call.here(|shard, _| shard.no_script_is_busy())?;
+        call.here(|shard, _| shard.check_no_busy_script())?;
     }
     warn!("User requested shutdown...");
     let saves = has("save").then_some(true).or(has("nosave").then_some(false));
     let how = Shutdown { saves, now: has("now"), force: has("force"), fails_over: has("failover") };
-    let ends = ask_replication(&call.core, |answer| Control::ShutDown { how, answer });
+    let ends = ask_control(&call.core, |answer| Control::ShutDown { how, answer });
     // An answer means that the shutdown failed. Otherwise the connection ends with the process.
     ends.await.map_or(Ok(Out::default()), |_| Err(Error::text("ERR Errors trying to SHUTDOWN. Check logs.")))
 }
@@ -54,7 +54,7 @@ impl Shard {
 
     /// Stops accepting connections, and stops the executor after this tick.
     pub fn stop_serving(&mut self, io: &mut ShardIo) {
-        io.keep_listeners(|_, _| false);
+        io.retain_listeners(|_, _| false);
         self.stop();
         io.tick_again();
     }

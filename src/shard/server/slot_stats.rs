@@ -3,8 +3,8 @@
 use crate::commands::Error;
 use crate::observe::slot_stats::{Query, Row};
 use crate::resp::Out;
-use crate::shard::fanout::{Call, written};
-use crate::shard::limits::SLOTS_COUNTED_A_TURN;
+use crate::shard::fanout::{Call, build_reply};
+use crate::shard::limits::SLOTS_COUNTED_PER_TURN;
 use crate::transaction::locks::{Claims, Mode};
 
 pub async fn slot_stats(call: &Call) -> Result<Out, Error> {
@@ -15,7 +15,7 @@ pub async fn slot_stats(call: &Call) -> Result<Out, Error> {
     for stats in call.on_all(|shard, _| shard.metrics.slots.clone()).await {
         rows.iter_mut().for_each(|row| row.usage += stats.get(row.slot));
     }
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         query.write(out, rows);
         Ok(())
     })
@@ -23,10 +23,10 @@ pub async fn slot_stats(call: &Call) -> Result<Out, Error> {
 
 async fn count_keys(call: &Call, rows: &mut [Row]) -> Result<(), Error> {
     let map = call.slots();
-    let turn = |row: &Row| (map.core_of(row.slot), row.slot / SLOTS_COUNTED_A_TURN);
+    let turn = |row: &Row| (map.shard_of(row.slot), row.slot / SLOTS_COUNTED_PER_TURN);
     for rows in rows.chunk_by_mut(|a, b| turn(a) == turn(b)) {
         let (first, last) = (rows[0].slot, rows[rows.len() - 1].slot);
-        let counts = call.on_locked(map.core_of(first), Claims::all(Mode::Shared), move |shard, _| {
+        let counts = call.on_locked(map.shard_of(first), Claims::all(Mode::Shared), move |shard, _| {
             shard.data.keyspace.count_by_slot(first..last + 1)
         });
         let counts = counts.await?;

@@ -4,20 +4,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::commands::lookup::CommandId;
-use crate::commands::sort::{Pattern, Query, Texts, look_up_all, store, tell_stored, told};
+use crate::commands::sort::{Pattern, Query, StringList, look_up_all, store, propagate_stored, propagated_command_count};
 use crate::commands::{Ctx, Error};
 use crate::journal::log::LogBatch;
 use crate::keyspace::{ExpiryMode, KeyView};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
-use crate::shard::barrier::NOBODY;
+use crate::shard::barrier::NO_CLIENT;
 use crate::shard::fanout::{Call, SHUTTING_DOWN};
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
 
 impl Shard {
-    pub(in crate::shard) fn sort_elsewhere(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
+    pub(in crate::shard) fn sort_across_shards(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
         self.start_call(client, id, args, move |call| sort(call, id));
     }
 
@@ -28,7 +28,7 @@ impl Shard {
         let applies = task.writes && self.role().is_replica();
         self.data.keyspace.set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
         let result = f(self);
-        self.rest_expiry_mode();
+        self.reset_expiry_mode();
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, Some(task.author));
         }
@@ -40,7 +40,7 @@ impl Shard {
     }
 
     /// Stores a result. Returns whether that changed anything.
-    fn store_sorted(&mut self, database: usize, key: &[u8], result: &Texts) -> bool {
+    fn store_sorted(&mut self, database: usize, key: &[u8], result: &StringList) -> bool {
         let mut out = Out::default();
         let keys = self.data.keyspace.view(database, self.now_ms, &self.data.policy);
         let writer = Writer::new(&mut out, Proto::Resp2);
@@ -52,9 +52,9 @@ impl Shard {
     }
 
     /// Propagates the stored result.
-    fn log_sorted(&mut self, call: &Call, key: &[u8], result: &Texts) {
-        let write = |batch: &mut LogBatch| tell_stored(key, result, |words| batch.words(call.database, words));
-        self.log_for_call(call, |shard| shard.data.log.enter(told(key, result), write));
+    fn log_sorted(&mut self, call: &Call, key: &[u8], result: &StringList) {
+        let write = |batch: &mut LogBatch| propagate_stored(key, result, |words| batch.words(call.database, words));
+        self.log_for_call(call, |shard| shard.data.log.enter(propagated_command_count(key, result), write));
     }
 }
 
@@ -70,7 +70,7 @@ pub async fn sort(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.commands.get(id).name);
     call.make_room(id)?;
     let mut query = Query::of(name, &call.args())?;
-    query.in_script = call.socket == NOBODY;
+    query.in_script = call.socket == NO_CLIENT;
     let writes = name == "sort";
     let lock = call.lock_all(if writes { Mode::Exclusive } else { Mode::Shared }).await;
     let lock = lock.map_err(|refusal| call.redirection_or(id, refusal))?;
@@ -84,7 +84,7 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     let (args, slots) = (call.args(), call.slots());
     let key = args.get(1).to_vec();
     let check = call.slot_check(id);
-    let loaded = call.on(slots.core_of_key(&key), move |shard, io| {
+    let loaded = call.on(slots.shard_of_key(&key), move |shard, io| {
         check(shard)?;
         let loaded = shard.for_task(io, task, |shard| query.load(&mut shard.view(task.database), &key));
         loaded.map(|elements| (query, elements))
@@ -95,7 +95,7 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
         None => None,
     };
     let order = query.order(&elements, weights.as_ref())?;
-    let max_bytes = if query.store.is_some() { usize::MAX } else { call.most_reply_bytes() };
+    let max_bytes = if query.store.is_some() { usize::MAX } else { call.max_reply_bytes() };
     let (mut values, mut bytes) = (Vec::new(), 0);
     for pattern in query.gets() {
         let found = values_of(call, task, pattern, &elements, order.iter().copied()).await?;
@@ -108,8 +108,8 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     let Some(at) = query.store else {
         let mut out = Out::default();
         // Read the limit again, as it may have changed: a reply truncated by the old limit would be sent.
-        let max_bytes = call.most_reply_bytes();
-        query.write(&mut Writer::new(&mut out, call.proto).up_to(max_bytes), &elements, &order, &values);
+        let max_bytes = call.max_reply_bytes();
+        query.write(&mut Writer::new(&mut out, call.proto).with_limit(max_bytes), &elements, &order, &values);
         return Ok(out);
     };
     let destination = args.get(at).to_vec();
@@ -117,7 +117,7 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     let stored = result.len();
     // The slot may have been lost since the elements were read.
     let check = call.slot_check(id);
-    let done = call.on(slots.core_of_key(&destination), move |shard, io| {
+    let done = call.on(slots.shard_of_key(&destination), move |shard, io| {
         check(shard)?;
         let changed = shard.for_task(io, task, |shard| shard.store_sorted(task.database, &destination, &result));
         Ok::<_, Error>((changed, destination, result))
@@ -134,17 +134,17 @@ async fn values_of(
     call: &Call,
     task: Task,
     pattern: &Pattern,
-    elements: &Texts,
+    elements: &StringList,
     indexes: impl Iterator<Item = usize>,
-) -> Result<Texts, Error> {
+) -> Result<StringList, Error> {
     let slots = call.slots();
     let pattern = Arc::new(pattern.clone());
-    let (mut asked, mut places) = (vec![Texts::default(); slots.cores()], Vec::new());
+    let (mut asked, mut places) = (vec![StringList::default(); slots.shard_count()], Vec::new());
     let mut key = Vec::new();
     for index in indexes {
         let element = elements.element(index);
         pattern.write_key(element, &mut key);
-        let shard = slots.core_of_key(&key);
+        let shard = slots.shard_of_key(&key);
         places.push((shard, asked[shard].len()));
         asked[shard].push(Some(element));
     }
@@ -156,5 +156,5 @@ async fn values_of(
         });
         answers.push(answer.await.ok_or(SHUTTING_DOWN)?);
     }
-    Ok(Texts::gather(&answers, &places))
+    Ok(StringList::gather(&answers, &places))
 }

@@ -8,13 +8,13 @@ use super::world::{Peer, World};
 use crate::base::clock;
 use crate::runtime::Event;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, LONG_SLICE_NS, OUTPUT_A_TURN_BYTES, SLICE_NS};
-use crate::types::rng::Dice;
+use crate::types::rng::Rng;
 
-const COMMANDS_A_SLICE: u64 = 10;
+const COMMANDS_PER_SLICE: u64 = 10;
 
 /// Connects a client to shard 0 and makes it heavy.
 fn heavy_client(world: &mut World) -> Peer {
-    clock::simulated::set_step(SLICE_NS / COMMANDS_A_SLICE);
+    clock::simulated::set_step(SLICE_NS / COMMANDS_PER_SLICE);
     let client = world.connect(0);
     for _ in 0..10 {
         world.send(client, &"GET none\n".repeat(20));
@@ -50,14 +50,14 @@ fn a_light_client_overtakes_heavy_ones_and_does_not_starve_them() {
             (0..=owner).for_each(|_| tick_all(&mut world));
             seen.extend(numbers(&world.answer(light).expect("as few ticks as on an idle node")));
         }
-        assert!(seen.windows(2).all(|pair| pair[1] - pair[0] <= 3 * COMMANDS_A_SLICE), "{seen:?}");
+        assert!(seen.windows(2).all(|pair| pair[1] - pair[0] <= 3 * COMMANDS_PER_SLICE), "{seen:?}");
         world.settle();
         assert_eq!(heavy.map(|client| numbers(&world.replies(client)).len()), [300; 3]);
     }
 }
 
 #[test]
-fn replies_to_many_heavy_clients_leave_together_and_those_to_a_light_one_at_once() {
+fn heavy_replies_are_batched_and_light_replies_are_sent_at_once() {
     let mut world = World::new(1);
     let (heavy, light) = ([(); 40].map(|()| heavy_client(&mut world)), world.connect(0));
     world.send(light, "PING");
@@ -96,7 +96,7 @@ fn heavy_clients_take_turns() {
 
 #[test]
 fn commands_stay_in_order_while_a_client_becomes_heavy_and_light() {
-    let (mut world, mut rng) = (World::new(2), Dice::new(1));
+    let (mut world, mut rng) = (World::new(2), Rng::new(1));
     let (client, command) = (world.connect(0), format!("INCR {}\n", key(1, "counter")));
     let mut sent = 0;
     for _ in 0..5000 {
@@ -142,7 +142,7 @@ fn time_without_heavy_work_does_not_lengthen_the_next_slice() {
     reset_within_pipeline(&mut world);
     clock::simulated::set_step(1000 * SLICE_NS);
     tick_all(&mut world);
-    clock::simulated::set_step(SLICE_NS / COMMANDS_A_SLICE);
+    clock::simulated::set_step(SLICE_NS / COMMANDS_PER_SLICE);
     world.send(client, &"INCR counter\n".repeat(500));
     tick_all(&mut world);
     assert!(numbers(&world.replies(client)).len() < 500);

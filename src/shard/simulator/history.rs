@@ -11,7 +11,7 @@ pub struct Operation {
     pub commands: String,
     /// For a single command on one key: its client's shard and the key. Operations that share both are served in
     /// arrival order.
-    way: Option<(usize, String)>,
+    route: Option<(usize, String)>,
     pub invoked: usize,
     /// When it returned. `None` if it is in flight or its client has disconnected.
     pub returned: Option<usize>,
@@ -23,12 +23,12 @@ impl Operation {
         let mut words = commands.split(' ');
         let is_single = matches!(words.next(), Some("GET" | "SET" | "APPEND"));
         let way = words.next().filter(|_| is_single).map(|key| (core, key.to_owned()));
-        Operation { commands, way, invoked, returned: None, reply: None }
+        Operation { commands, route: way, invoked, returned: None, reply: None }
     }
 
     /// Returns whether it must take effect before an operation that began later.
     fn precedes(&self, later: &Operation) -> bool {
-        self.returned.is_some_and(|returned| returned < later.invoked) || self.way.is_some() && self.way == later.way
+        self.returned.is_some_and(|returned| returned < later.invoked) || self.route.is_some() && self.route == later.route
     }
 
     /// Returns its commands and reply if it only read. A block aborted by WATCH counts as discarded.
@@ -49,7 +49,7 @@ pub fn check(operations: &[Operation], written: &[usize]) -> Result<(), String> 
     let world = World::new(1);
     let counts = |number: &usize| operations[*number].reply.is_some() || written.contains(number);
     let left = (0..operations.len()).filter(counts).collect();
-    let mut core = OneCore { client: world.connect(0), world, operations, left };
+    let mut core = SingleShard { client: world.connect(0), world, operations, left };
     core.serve_readers();
     for writer in written {
         core.serve_writer(*writer)?;
@@ -59,14 +59,14 @@ pub fn check(operations: &[Operation], written: &[usize]) -> Result<(), String> 
 }
 
 /// The single reference shard, and the operations that it has not run yet.
-struct OneCore<'a> {
+struct SingleShard<'a> {
     world: World,
     client: Peer,
     operations: &'a [Operation],
     left: Vec<usize>,
 }
 
-impl OneCore<'_> {
+impl SingleShard<'_> {
     /// Runs the readers whose replies match the current state. Running them as early as possible leaves the most
     /// freedom for later ones.
     fn serve_readers(&mut self) {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_a_transaction() {
+    fn a_partly_visible_transaction_is_rejected() {
         let write = operation((1, 9), "MSET a v b v", "+OK ");
         assert_fails(&[write, operation((1, 9), "MGET a b", "*2 $1 v $-1 ")], &[0], "[1] fit nowhere");
     }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_is_lost() {
+    fn a_lost_write_is_rejected() {
         let last = || operation((3, 4), "GET a", "$-1 ");
         assert_fails(&[set((1, 2), "a"), last()], &[0], "[1] fit nowhere");
         assert_fails(&[set((1, 2), "a")], &[], "[0] fit nowhere");
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn single_commands_of_one_core_on_one_key_in_order() {
+    fn single_commands_from_one_shard_on_one_key_stay_in_order() {
         let from = |core, time| Operation { invoked: time, ..set((core, 9), "a") };
         assert_eq!(check(&[from(0, 1), from(1, 2)], &[1, 0]), Ok(()));
         assert_fails(&[from(0, 1), from(0, 2)], &[1, 0], "nowhere before operation 1");

@@ -25,7 +25,7 @@ fn tracked(world: &World) -> usize {
 }
 
 #[test]
-fn what_clients_of_a_replica_write_expires_in_whatever_database_it_is() {
+fn keys_written_on_a_replica_expire_after_swapdb() {
     let mut world = writable_replica();
     let client = world.connect(0);
     let write = |world: &mut World| {
@@ -46,7 +46,7 @@ fn what_clients_of_a_replica_write_expires_in_whatever_database_it_is() {
 }
 
 #[test]
-fn what_clients_of_a_replica_write_expires_by_itself() {
+fn a_replica_expires_the_keys_that_its_clients_wrote() {
     let mut world = writable_replica();
     let (here, there) = (|name: &str| key(0, name), |name: &str| key(1, name));
     // Only the primary may expire these keys.

@@ -4,7 +4,7 @@ use super::shards::key;
 use super::world::{Peer, World};
 
 #[test]
-fn all_readers_of_a_core_are_served_in_one_visit() {
+fn all_readers_on_a_shard_are_served_in_one_visit() {
     let mut world = World::new(2);
     let stream = key(0, "s");
     world.send(world.connect(0), &format!("XGROUP CREATE {stream} g $ MKSTREAM"));
@@ -27,5 +27,5 @@ fn all_readers_of_a_core_are_served_in_one_visit() {
     assert!(round_trips <= 2, "the key was locked for {round_trips} round trips");
     assert!(readers.iter().all(|reader| world.replies(*reader).contains("$3 1-1 ")));
     assert!(world.replies(consumers[0]).contains("$3 1-1 ") && world.replies(consumers[1]).is_empty());
-    world.assert_at_rest(&peers);
+    world.assert_idle(&peers);
 }

@@ -27,12 +27,12 @@ fn a_read_waits_for_the_stream_once() {
     world.with(0, |shard, io| shard.release_late_reads(io));
     world.settle();
     assert_eq!(world.replies(reader), "$-1 $-1 ");
-    world.assert_at_rest(&[reader]);
+    world.assert_idle(&[reader]);
 }
 
 /// An answer covers only the input that had arrived when it was requested.
 #[test]
-fn a_read_does_not_go_on_with_one_that_came_before_it() {
+fn a_read_is_not_released_with_an_earlier_one() {
     let mut world = replica();
     world.with(0, |shard, _| shard.shared.upstream_fd.store(0, Ordering::Relaxed));
     let (first, second) = (world.connect(0), world.connect(0));
@@ -45,12 +45,12 @@ fn a_read_does_not_go_on_with_one_that_came_before_it() {
         world.settle();
         assert_eq!((world.replies(first), world.replies(second)), (one.to_owned(), other.to_owned()));
     }
-    world.assert_at_rest(&[first, second]);
+    world.assert_idle(&[first, second]);
 }
 
 /// Replies to commands from the stream are discarded, so they cause no backpressure.
 #[test]
-fn the_stream_goes_on_behind_a_large_answer() {
+fn the_stream_continues_after_a_large_reply() {
     let mut world = replica();
     let block = "MULTI\r\nGETSET k v\r\nPUBLISH c m\r\nEXEC";
     let stream = format!("SETRANGE k {OUTPUT_PAUSE_BYTES} v\r\n{block}\r\nSET last v\r\n");

@@ -4,7 +4,7 @@ use super::world::World;
 
 /// Each of the script's keys is fetched from the other shard.
 #[test]
-fn a_pause_is_answered_behind_a_script_that_has_written() {
+fn client_pause_waits_for_a_script_that_has_written() {
     let mut world = World::new(2);
     let (runner, pauser) = (world.connect(0), world.connect(0));
     world.send(runner, "EVAL \"for i = 1, 30 do redis.call('set', '{a}' .. i, i) end return 1\" 0");
@@ -22,7 +22,7 @@ fn a_pause_is_answered_behind_a_script_that_has_written() {
 }
 
 #[test]
-fn what_expires_in_a_script_is_logged_whatever_set_repl_says() {
+fn expiry_in_a_script_is_logged_regardless_of_set_repl() {
     let mut world = World::new(1);
     let client = world.connect(0);
     world.send(client, "SET k 5 PX 10");
@@ -33,7 +33,7 @@ fn what_expires_in_a_script_is_logged_whatever_set_repl_says() {
 }
 
 #[test]
-fn time_stands_still_for_commands_over_all_keys_too() {
+fn script_time_is_frozen_for_whole_keyspace_commands_too() {
     let mut world = World::new(1);
     let client = world.connect(0);
     world.send(client, "MULTI\nEVAL \"redis.call('set', 'k', 1, 'px', 10) return #redis.call('keys', '*')\" 0\nEXEC");

@@ -11,17 +11,17 @@ use super::world::{Peer, World};
 use super::{Deaths, Seed, number_from, seeds};
 use crate::base::clock;
 use crate::base::memory;
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 use crate::session::limits::SWEEP_PARTS;
 use crate::shard::Hold;
 use crate::shard::limits::COALESCE_MS;
-use crate::shard::limits::{OUTPUT_PAUSE_BYTES, REPLIES_WAITING};
+use crate::shard::limits::{OUTPUT_PAUSE_BYTES, MAX_PENDING_REPLIES};
 use crate::slots::SlotMap;
 
 /// Returns a key owned by the given shard of a two-shard node.
 pub(super) fn key(core: usize, name: &str) -> String {
     let keys = (0..).map(|n| format!("{name}{n}"));
-    keys.into_iter().find(|key| SlotMap::even(2).core_of_key(key.as_bytes()) == core).expect("there are enough")
+    keys.into_iter().find(|key| SlotMap::even(2).shard_of_key(key.as_bytes()) == core).expect("there are enough")
 }
 
 /// A world of two shards with one key on each. A client of the first shard holds both keys in a block that waits for a
@@ -52,7 +52,7 @@ pub(super) fn write_both(keys: &[String; 2]) -> String {
 }
 
 #[test]
-fn what_waited_behind_a_change_of_role_does_not_write() {
+fn writes_queued_after_a_demotion_are_refused() {
     let Held { mut world, keys: [here, there], holder } = Held::by(write_both);
     world.begin_demotion();
     world.run_tasks(0);
@@ -77,12 +77,12 @@ fn what_waited_behind_a_change_of_role_does_not_write() {
         assert!(reply.contains(refused), "{number}: {reply}");
     }
     assert!(world.replies(holder).contains("maxmemory"), "its block has run to its end");
-    world.assert_at_rest(&writers);
+    world.assert_idle(&writers);
     assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
 }
 
 #[test]
-fn what_waited_when_a_pause_began_waits_for_its_end() {
+fn writes_pending_when_a_pause_begins_wait_for_its_end() {
     let Held { mut world, keys: [here, there], .. } = Held::by(write_both);
     let writers: Vec<Peer> = (0..5).map(|n| world.connect(n % 2)).collect();
     world.send(writers[0], &format!("SET {here} late\nGET {here}"));
@@ -108,7 +108,7 @@ fn what_waited_when_a_pause_began_waits_for_its_end() {
     world.settle();
     let in_order = "+OK $4 late ";
     assert_eq!(replies(&world), [in_order, in_order, "+OK ", "*2 +OK +OK ", "+OK "]);
-    world.assert_at_rest(&writers);
+    world.assert_idle(&writers);
     assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
 }
 
@@ -120,14 +120,14 @@ fn a_blocks_keys_are_neither_evicted_nor_expired_before_its_end() {
         world.now_ms += 10;
         for core in 0..2 {
             let other = world.connect(core);
-            world.press(core, evicts);
+            world.set_memory_pressure(core, evicts);
             // Any command triggers eviction, even one that is only queued.
             world.send(other, &format!("SET {} 1\nMULTI\nSET none 1\nDISCARD", key(core, "aside")));
-            world.press(core, false);
+            world.set_memory_pressure(core, false);
             world.expire(core);
         }
         world.settle();
-        world.assert_at_rest(&[holder]);
+        world.assert_idle(&[holder]);
         assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
         (0..2).for_each(|core| world.expire(core));
         world.settle();
@@ -140,7 +140,7 @@ fn a_blocks_keys_are_neither_evicted_nor_expired_before_its_end() {
 
 /// A block that has locked everything fetches keys for one command at a time, and so sees its own writes expire.
 #[test]
-fn what_a_block_has_written_expires_within_the_block() {
+fn a_key_written_by_a_block_can_expire_within_it() {
     let mut world = World::new(2);
     let there = key(1, "k");
     let client = world.connect(0);
@@ -160,7 +160,7 @@ fn what_a_block_has_written_expires_within_the_block() {
 
 /// SCAN and SWAPDB remove expired keys, but not those written by a block that is not logged yet.
 #[test]
-fn what_a_block_has_written_is_not_removed_before_the_block_is_logged() {
+fn a_key_written_by_a_block_is_not_removed_before_the_block_is_logged() {
     for task in ["SCAN 0 COUNT 1000", "SWAPDB 0 1\nSWAPDB 0 1"] {
         let mut world = World::new(2);
         let there = key(1, "k");
@@ -183,7 +183,7 @@ fn what_a_block_has_written_is_not_removed_before_the_block_is_logged() {
 
 /// A key expires while one client reads it and another is blocked on it.
 #[test]
-fn who_waits_for_a_key_is_told_when_it_expires_beside_readers() {
+fn a_blocked_client_is_woken_when_its_key_expires_under_a_read_lock() {
     let mut world = World::new(2);
     let (here, there) = (key(0, "k"), key(1, "k"));
     let (waiter, reader) = (world.connect(0), world.connect(0));
@@ -201,7 +201,7 @@ fn who_waits_for_a_key_is_told_when_it_expires_beside_readers() {
     world.expire(0);
     world.settle();
     assert!(world.replies(waiter).contains("+OK -"), "it is gone");
-    world.assert_at_rest(&[waiter, reader]);
+    world.assert_idle(&[waiter, reader]);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn replies_wait_for_the_rest_of_their_pipeline_until_more_arrives_or_time_is_up(
 }
 
 #[test]
-fn who_waits_for_a_key_is_served_behind_the_second_of_two_pauses() {
+fn a_blocked_client_is_served_after_the_second_of_two_pauses() {
     let mut world = World::new(2);
     let (here, there) = (key(0, "k"), key(1, "k"));
     let (waiter, reader) = (world.connect(0), world.connect(0));
@@ -251,7 +251,7 @@ fn who_waits_for_a_key_is_served_behind_the_second_of_two_pauses() {
     hold(&world, false);
     world.settle();
     assert!(world.replies(waiter).contains("$1 v"));
-    world.assert_at_rest(&[waiter, reader]);
+    world.assert_idle(&[waiter, reader]);
 }
 
 /// One command waits for a lock when the pause begins. The next arrives during the pause or just after it.
@@ -280,7 +280,7 @@ fn a_pause_keeps_the_commands_of_a_connection_in_order() {
     world.send(far, &format!("GET {there}"));
     world.settle();
     assert_eq!((&*world.replies(near), &*world.replies(far)), ("+OK $1 1 ", "+OK +OK $1 2 "));
-    world.assert_at_rest(&[near, far]);
+    world.assert_idle(&[near, far]);
 }
 
 /// One command waits for a pause to end, and the next waits because the client has stopped reading.
@@ -305,12 +305,12 @@ fn a_pause_keeps_the_commands_of_a_client_that_does_not_read_in_order() {
     world.send(client, &format!("GET {there}"));
     world.settle();
     assert_eq!(world.replies(client), "+OK +OK $1 2 ");
-    world.assert_at_rest(&[client]);
+    world.assert_idle(&[client]);
 }
 
 /// One reply from another shard is late, so the replies to all later commands queue up here.
 #[test]
-fn a_client_has_a_bounded_number_of_answers_under_way() {
+fn a_client_has_a_bounded_number_of_pending_replies() {
     let mut world = World::new(2);
     let client = world.connect(0);
     world.send(client, &format!("GET {}", key(1, "k")));
@@ -320,22 +320,22 @@ fn a_client_has_a_bounded_number_of_answers_under_way() {
         world.tick(0, || 0);
     }
     let waiting = world.with(0, |shard, _| shard.clients.get(client.socket).map(|client| client.output.replies.len()));
-    assert!(waiting < Some(REPLIES_WAITING + 100), "{waiting:?} wait");
+    assert!(waiting < Some(MAX_PENDING_REPLIES + 100), "{waiting:?} wait");
     world.settle();
     assert_eq!(world.replies(client), "$-1 ".repeat(10_001));
-    world.assert_at_rest(&[client]);
+    world.assert_idle(&[client]);
 }
 
 /// A batch has filled a shard's memory. Its remainder waits for eviction, which is suspended during a pause.
 #[test]
-fn who_reads_does_not_wait_for_eviction_in_a_pause() {
+fn readers_do_not_wait_for_eviction_during_a_pause() {
     let mut world = World::new(2);
     let there = key(1, "k");
     let pairs: String = (0..600).map(|n| format!(" {{{there}}}{n} v")).collect();
     let (writer, reader) = (world.connect(0), world.connect(0));
     world.send(writer, &format!("MSET{pairs}"));
     world.settle();
-    world.press(1, true);
+    world.set_memory_pressure(1, true);
     world.send(writer, &format!("SETRANGE {there} 4000000 x\nSET {there} v"));
     world.tick(0, || usize::MAX);
     world.tick(1, || usize::MAX);
@@ -345,22 +345,22 @@ fn who_reads_does_not_wait_for_eviction_in_a_pause() {
     world.settle();
     assert_eq!(world.replies(reader), ":4000001 ");
     (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, false)));
-    world.press(1, false);
+    world.set_memory_pressure(1, false);
     world.settle();
-    world.assert_at_rest(&[writer, reader]);
+    world.assert_idle(&[writer, reader]);
 }
 
 #[test]
 fn eviction_outlasts_a_lock_on_all_keys() {
     let mut world = World::new(2);
     world.send(world.connect(0), &format!("SET {} v\nMULTI\nDBSIZE\nEXEC", key(0, "k")));
-    world.press(0, true);
+    world.set_memory_pressure(0, true);
     world.run_tasks(0);
     assert_eq!(world.with(0, |shard, _| (shard.key_count(), shard.data.eviction.is_on)), (1, true));
 }
 
 #[test]
-fn a_key_is_kept_for_nobody_who_has_gone() {
+fn no_key_stays_locked_for_a_disconnected_client() {
     let mut world = World::new(2);
     let (here, there) = (key(0, "k"), key(1, "k"));
     let (waiter, writer) = (world.connect(0), world.connect(0));
@@ -373,7 +373,7 @@ fn a_key_is_kept_for_nobody_who_has_gone() {
     });
     world.hang_up(waiter);
     world.settle();
-    world.assert_at_rest(&[writer]);
+    world.assert_idle(&[writer]);
 }
 
 /// While everything is locked, other clients should not have to wait for one round trip per command.
@@ -389,12 +389,12 @@ fn a_block_that_locks_everything_fetches_the_keys_of_many_commands_at_once() {
     }
     assert!(world.replies(client).ends_with(":100 :100 "));
     world.settle();
-    world.assert_at_rest(&[client]);
+    world.assert_idle(&[client]);
 }
 
 /// Thousands of whole-node requests in every shard's lock queue would stall all other clients.
 #[test]
-fn what_locks_everything_goes_on_one_after_another_behind_a_pause() {
+fn whole_node_transactions_resume_one_at_a_time_after_a_pause() {
     let Held { mut world, keys: [here, _], .. } = Held::by(write_both);
     let writers: Vec<Peer> = (0..20).map(|_| world.connect(0)).collect();
     writers.iter().for_each(|writer| world.send(*writer, &format!("MULTI\nSET {here} late\nDBSIZE\nEXEC")));
@@ -414,12 +414,12 @@ fn what_locks_everything_goes_on_one_after_another_behind_a_pause() {
     for writer in writers.iter().filter(|writer| **writer != writers[7]) {
         assert!(world.replies(*writer).ends_with("*2 +OK :2 "));
     }
-    world.assert_at_rest(&writers);
+    world.assert_idle(&writers);
 }
 
 /// However many clients block on a stream, an entry costs a round trip only for those that receive it.
 #[test]
-fn a_stream_is_offered_to_those_it_has_news_for() {
+fn a_stream_is_offered_only_to_readers_with_new_entries() {
     let mut world = World::new(2);
     let stream = key(0, "x");
     let (writer, later) = (world.connect(0), world.connect(1));
@@ -448,12 +448,12 @@ fn a_stream_is_offered_to_those_it_has_news_for() {
     world.send(writer, &format!("XGROUP DESTROY {stream} g"));
     world.settle();
     assert!(world.replies(consumers[0]).starts_with("-NOGROUP"));
-    world.assert_at_rest(&[writer, later]);
+    world.assert_idle(&[writer, later]);
 }
 
 /// SORT is logged when a key has expired but has not been removed yet.
 #[test]
-fn what_sort_stores_is_the_same_where_expired_keys_are_still_there() {
+fn sort_store_replicates_correctly_with_expired_keys_present() {
     let mut world = World::new(2);
     let client = world.connect(0);
     world.send(client, "RPUSH l 1 2\nSET w1 v PX 5\nSET w2 v");
@@ -466,9 +466,9 @@ fn what_sort_stores_is_the_same_where_expired_keys_are_still_there() {
 }
 
 #[test]
-fn a_blocked_client_whose_end_nobody_has_told_is_found() {
+fn an_unreported_hang_up_of_a_blocked_client_is_detected() {
     let mut world = World::new(1);
-    let (peer, stream) = world.connect_deaf(0);
+    let (peer, stream) = world.connect_without_events(0);
     world.send(peer, "BLPOP none 0");
     world.settle();
     let is_there = |world: &World| world.with(0, |shard, _| shard.clients.get(peer.socket).is_some());
@@ -479,13 +479,13 @@ fn a_blocked_client_whose_end_nobody_has_told_is_found() {
     (0..2).for_each(|_| world.with(0, |shard, io| shard.find_hung_up(io)));
     assert!(!is_there(&world));
     world.settle();
-    world.assert_at_rest(&[]);
+    world.assert_idle(&[]);
 }
 
 #[test]
-fn a_silent_client_whose_end_nobody_has_told_is_found() {
+fn an_unreported_hang_up_of_an_idle_client_is_detected() {
     let mut world = World::new(1);
-    let ((silent, stream), (unheard, mut last_words)) = (world.connect_deaf(0), world.connect_deaf(0));
+    let ((silent, stream), (unheard, mut last_words)) = (world.connect_without_events(0), world.connect_without_events(0));
     let sweep = |world: &mut World| {
         world.now_ms += 2000;
         (0..SWEEP_PARTS).for_each(|_| world.with(0, |shard, io| shard.sweep_clients(io)));
@@ -516,7 +516,7 @@ fn a_pause_ends_without_housekeeping() {
 
 /// On a single-shard node, no message flushes the log in between.
 #[test]
-fn what_swapdb_finds_expired_is_logged_before_it() {
+fn keys_that_swapdb_expires_are_logged_before_it() {
     let mut world = World::new(1);
     let client = world.connect(0);
     world.send(client, "SET k v PX 5\nWATCH k");
@@ -529,7 +529,7 @@ fn what_swapdb_finds_expired_is_logged_before_it() {
 
 /// Entries that compaction has already passed end up alone in their pages if their neighbours are freed afterwards.
 #[test]
-fn what_is_freed_while_memory_is_compacted_is_compacted_next() {
+fn memory_freed_during_a_compaction_triggers_another() {
     let mut world = World::new(1);
     let compacts = |world: &World| {
         world.with(0, |shard, _| {
@@ -558,9 +558,9 @@ fn what_is_freed_while_memory_is_compacted_is_compacted_next() {
 const STEPS: usize = 400;
 const CLIENTS: usize = 6;
 
-struct Play {
+struct Scenario {
     world: World,
-    rng: Dice,
+    rng: Rng,
     peers: Vec<Peer>,
     /// The name that each client uses in the increasing values it pushes to its own list.
     names: Vec<usize>,
@@ -570,7 +570,7 @@ struct Play {
     kill_every: usize,
 }
 
-impl Play {
+impl Scenario {
     fn string(&mut self) -> String {
         format!("s{}", self.rng.below(4))
     }
@@ -667,7 +667,7 @@ impl Play {
     }
 
     fn step(&mut self) {
-        let core = self.world.any_core(&mut self.rng);
+        let core = self.world.any_shard(&mut self.rng);
         if self.kill_every > 0 && self.rng.below(self.kill_every) == 0 {
             let gone = self.rng.below(self.peers.len());
             self.world.hang_up(self.peers[gone]);
@@ -685,7 +685,7 @@ impl Play {
             9..11 => self.world.expire(core),
             11 => {
                 let pressed = self.rng.below(3) == 0;
-                self.world.press(core, pressed);
+                self.world.set_memory_pressure(core, pressed);
             }
             12 if !self.demoted && self.rng.below(40) == 0 => {
                 self.demoted = true;
@@ -707,7 +707,7 @@ impl Play {
     /// Checks the final state. Returns the number of slot moves.
     fn end(mut self) -> u64 {
         let cores = 0..self.world.cores.len();
-        cores.clone().for_each(|core| self.world.press(core, false));
+        cores.clone().for_each(|core| self.world.set_memory_pressure(core, false));
         self.peers.iter().for_each(|peer| self.world.leave_unread(*peer, 1));
         self.world.settle();
         // A client that was paused or blocked may issue another CLIENT PAUSE.
@@ -721,7 +721,7 @@ impl Play {
                 break;
             }
         }
-        self.world.assert_at_rest(&self.peers);
+        self.world.assert_idle(&self.peers);
         let data = self.world.data();
         assert_eq!(data, self.world.data_of_replica(), "{}", self.world.logged());
         self.assert_in_order();
@@ -734,12 +734,12 @@ fn random_histories_of_shards() {
     let mut moves = 0;
     for seed in seeds(number_from("BASALT_SIM_HISTORIES").unwrap_or(2000) / 20) {
         let _printed_on_failure = Seed(seed, Deaths::Random);
-        let mut rng = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let world = World::new(1 + rng.below(3));
-        let peers: Vec<Peer> = (0..CLIENTS).map(|_| world.connect(world.any_core(&mut rng))).collect();
+        let peers: Vec<Peer> = (0..CLIENTS).map(|_| world.connect(world.any_shard(&mut rng))).collect();
         let kill_every = [0, 0, 100, 20][rng.below(4)];
         let names = (0..CLIENTS).collect();
-        let mut play = Play { world, rng, peers, names, pushed: CLIENTS, demoted: false, kill_every };
+        let mut play = Scenario { world, rng, peers, names, pushed: CLIENTS, demoted: false, kill_every };
         for step in 0..STEPS {
             // Clients become heavy and light again.
             if seed % 2 == 1 && step % 10 == 0 {

@@ -28,7 +28,7 @@ fn move_to(world: &mut World, mover: Peer, counts: &str) -> String {
 }
 
 #[test]
-fn who_waits_for_a_key_or_watches_it_goes_on() {
+fn blocked_and_watching_clients_survive_a_move() {
     let mut world = world();
     let (mover, writer) = (world.connect(1), world.connect(1));
     let (list, other, string) = (key(0, "l"), key(1, "l"), key(0, "s"));
@@ -79,7 +79,7 @@ fn who_waits_for_a_key_or_watches_it_goes_on() {
     world.now_ms += 10;
     world.expire(0);
     assert_eq!(world.data().len(), 1);
-    world.assert_at_rest(&[mover, writer, waiters[1], waiters[2]]);
+    world.assert_idle(&[mover, writer, waiters[1], waiters[2]]);
     (0..2).for_each(|core| {
         world.with(core, |shard, _| {
             assert!(shard.transactions.waiters().is_empty() && shard.transactions.watches().is_empty())
@@ -88,7 +88,7 @@ fn who_waits_for_a_key_or_watches_it_goes_on() {
 }
 
 #[test]
-fn who_has_read_a_key_is_told_of_its_change() {
+fn a_tracking_client_gets_invalidations_after_a_move() {
     let mut world = world();
     let (mover, reader, writer) = (world.connect(0), world.connect(0), world.connect(1));
     let read = key(0, "k");
@@ -119,5 +119,5 @@ fn a_move_gives_up_in_time() {
     world.send(mover, "MULTI\nDEBUG CORE-SLOTS 16384 0\nEXEC");
     world.settle();
     assert!(world.replies(mover).contains("-ERR slots cannot move in a transaction"));
-    world.assert_at_rest(&[mover, writer, reader]);
+    world.assert_idle(&[mover, writer, reader]);
 }

@@ -8,7 +8,7 @@
 use super::history::{Operation, check};
 use super::world::{Peer, World};
 use super::{Deaths, Seed, number_from, seeds};
-use crate::keyspace::Dice;
+use crate::keyspace::Rng;
 
 /// The parameters of a history, derived from its seed.
 struct Setting {
@@ -26,9 +26,9 @@ struct Setting {
     kill_every: usize,
 }
 
-struct Play {
+struct Scenario {
     setting: Setting,
-    rng: Dice,
+    rng: Rng,
     deaths: Deaths,
     now: usize,
     world: World,
@@ -39,9 +39,9 @@ struct Play {
     operations: Vec<Operation>,
 }
 
-impl Play {
-    fn new(seed: u64, deaths: Deaths) -> Play {
-        let mut rng = Dice::new(seed);
+impl Scenario {
+    fn new(seed: u64, deaths: Deaths) -> Scenario {
+        let mut rng = Rng::new(seed);
         let world = World::new(1 + rng.below(4));
         let (cores, clients) = (world.cores.len(), 1 + rng.below(10));
         let mut setting = Setting {
@@ -57,10 +57,10 @@ impl Play {
             // Keep it short, because each step becomes a history of its own.
             setting.operations = setting.operations.min(15);
         }
-        let clients = (0..clients).map(|_| (world.connect(world.any_core(&mut rng)), None)).collect();
+        let clients = (0..clients).map(|_| (world.connect(world.any_shard(&mut rng)), None)).collect();
         // The last sender is the control executor.
         let slow = (0..=cores).map(|_| (0..cores).map(|_| rng.below(8) == 0).collect()).collect();
-        Play { setting, rng, deaths, now: 0, world, clients, slow, operations: Vec::new() }
+        Scenario { setting, rng, deaths, now: 0, world, clients, slow, operations: Vec::new() }
     }
 
     /// Runs the history to its end and checks it. Returns the number of steps.
@@ -76,28 +76,28 @@ impl Play {
 
     fn step(&mut self) {
         self.now += 1;
-        self.kill_someone();
+        self.maybe_kill_client();
         let client = self.rng.below(self.clients.len());
         let core = if self.clients[client].1.is_none() && self.operations.len() < self.setting.operations {
             let commands = self.commands();
             self.begin(client, commands);
             self.clients[client].0.core
         } else {
-            let first = self.world.any_core(&mut self.rng);
+            let first = self.world.any_shard(&mut self.rng);
             let cores = self.world.cores.len();
             (first..first + cores).map(|core| core % cores).find(|core| self.world.is_due(*core)).unwrap_or(first)
         };
-        let Play { world, rng, slow, setting, .. } = self;
+        let Scenario { world, rng, slow, setting, .. } = self;
         let mut senders = (0..slow.len()).filter(|from| *from != core);
         world.tick(core, || {
             let from = senders.next().expect("one call per sender");
             if slow[from][core] && rng.below(8) > 0 { 0 } else { 1 + rng.below(setting.messages) }
         });
-        self.hear(core);
+        self.collect_replies(core);
         self.world.run_tasks(core);
     }
 
-    fn kill_someone(&mut self) {
+    fn maybe_kill_client(&mut self) {
         let every = self.setting.kill_every;
         let victim = match self.deaths {
             Deaths::One { step, client } if step == self.now => client % self.clients.len(),
@@ -105,7 +105,7 @@ impl Play {
             Deaths::One { .. } | Deaths::Random | Deaths::None => return,
         };
         self.world.hang_up(self.clients[victim].0);
-        self.clients[victim] = (self.world.connect(self.world.any_core(&mut self.rng)), None);
+        self.clients[victim] = (self.world.connect(self.world.any_shard(&mut self.rng)), None);
     }
 
     // Clients
@@ -118,7 +118,7 @@ impl Play {
     }
 
     /// Collects the replies that a shard sent at the end of its tick.
-    fn hear(&mut self, core: usize) {
+    fn collect_replies(&mut self, core: usize) {
         for (peer, work) in self.clients.iter_mut().filter(|(peer, _)| peer.core == core) {
             if let Some(number) = *work
                 && let Some(reply) = self.world.answer(*peer)
@@ -177,7 +177,7 @@ impl Play {
 
     fn end(mut self) {
         self.world.settle();
-        self.world.assert_at_rest(&self.clients.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
+        self.world.assert_idle(&self.clients.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
         // Operations of disconnected clients have finished too.
         for operation in &mut self.operations {
             operation.returned = operation.returned.or(Some(self.now));
@@ -186,7 +186,7 @@ impl Play {
         let keys: String = (0..self.setting.keys).map(|key| format!(" k{key}")).collect();
         self.begin(0, format!("MGET{keys}\nDBSIZE"));
         self.world.settle();
-        self.hear(self.clients[0].0.core);
+        self.collect_replies(self.clients[0].0.core);
         assert!(self.clients[0].1.is_none(), "the last reader is answered");
         if let Err(problem) = check(&self.operations, &self.written()) {
             panic!("{problem}\n{:#?}\n{}", self.operations, self.world.logged());
@@ -205,7 +205,7 @@ impl Play {
 
 fn play(seed: u64, deaths: Deaths) -> usize {
     let _printed_on_failure = Seed(seed, deaths);
-    Play::new(seed, deaths).run()
+    Scenario::new(seed, deaths).run()
 }
 
 #[test]

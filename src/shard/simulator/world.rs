@@ -15,8 +15,8 @@ use crate::base::random::random_hex;
 use crate::commands::lookup::Commands;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::LogBatch;
-use crate::keyspace::{Dice, Next};
-use crate::net::Ends;
+use crate::keyspace::{Rng, Next};
+use crate::net::Endpoints;
 use crate::observe::digest::key_digest;
 use crate::runtime::{Core, REPLICATION, SocketId, testing};
 use crate::session::Session;
@@ -24,7 +24,7 @@ use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
 use crate::shard::slot_moves::{Need, move_slots};
-use crate::shard::{Message, Shard, ShardIo, Shared, introduce};
+use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
 use crate::slots::{SLOTS, SlotMap};
 
 const START_MS: u64 = 1_700_000_000_000;
@@ -60,14 +60,14 @@ impl World {
         let replication = ends.remove(0);
         let core = |(id, io)| {
             let mut shard = Shard::new(id, SlotMap::even(shards), shared.clone(), config.clone(), commands.clone(), 7);
-            shard.take_first_role(false);
+            shard.set_initial_role(false);
             let core = testing::core(shard, io);
-            introduce(&core);
+            attach_executor(&core);
             core
         };
         let cores = ends.into_iter().enumerate().map(core).collect();
         let world = World { cores, replication, shared, now_ms: START_MS, log: BTreeMap::new() };
-        (0..shards).for_each(|core| world.with(core, |shard, _| shard.data.turn_log(true)));
+        (0..shards).for_each(|core| world.with(core, |shard, _| shard.data.log_for_stream(true)));
         world
     }
 
@@ -87,7 +87,7 @@ impl World {
             let id = shard.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
             shard.shared.add_client(core);
             let mut client =
-                Client::new(id, socket, Ends { peer: None, local: None }, None, Session::internal(), shard.now_ms);
+                Client::new(id, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.now_ms);
             // Pretend that a send is always in flight, so that replies stay where the test can read them.
             client.output.sending_bytes = 1;
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
@@ -96,13 +96,13 @@ impl World {
     }
 
     /// Connects a client with a real socket that never produces events.
-    pub fn connect_deaf(&self, core: usize) -> (Peer, UnixStream) {
+    pub fn connect_without_events(&self, core: usize) -> (Peer, UnixStream) {
         let (ours, theirs) = UnixStream::pair().expect("sockets");
         let peer = self.with(core, |shard, io| {
             let socket = io.attach(ours.into());
             shard.shared.add_client(core);
             let client =
-                Client::new(0, socket, Ends { peer: None, local: None }, None, Session::internal(), shard.now_ms);
+                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.now_ms);
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
             Peer { core, socket }
         });
@@ -142,7 +142,7 @@ impl World {
         self.with(peer.core, |shard, _| {
             shard.with_connection(peer.socket, |shard, connection| {
                 connection.client.output.sending_bytes = bytes;
-                shard.clients.touch(&mut connection.client);
+                shard.clients.mark_for_flush(&mut connection.client);
             });
         });
     }
@@ -201,8 +201,8 @@ impl World {
                     }
                     // There is no stream to pause.
                     Message::Control(control) => match *control {
-                        Control::Emptied { answer, .. } => answer.send(&mut self.replication, Ok(())),
-                        Control::RestStream(answer) => answer.send(&mut self.replication, None),
+                        Control::FlushedAll { answer, .. } => answer.send(&mut self.replication, Ok(())),
+                        Control::PauseStream(answer) => answer.send(&mut self.replication, None),
                         Control::ResumeStream(answer) | Control::SlotsMoved { answer, .. } => {
                             answer.send(&mut self.replication, ())
                         }
@@ -224,7 +224,7 @@ impl World {
                 moved |= self.tick(core, || usize::MAX);
                 moved |= self.run_tasks(core);
                 // Eviction sleeps at times, and resumes its waiting clients when it finds the limit lifted.
-                moved |= self.with(core, |shard, _| shard.data.eviction.is_on && !shard.has_limit());
+                moved |= self.with(core, |shard, _| shard.data.eviction.is_on && !shard.enforces_maxmemory());
             }
             // A slot move sleeps too.
             moved |= self.shared.moves_slots.load(Ordering::Relaxed);
@@ -247,7 +247,7 @@ impl World {
     }
 
     /// Sets or lifts a memory limit that is always exceeded.
-    pub fn press(&self, core: usize, pressed: bool) {
+    pub fn set_memory_pressure(&self, core: usize, pressed: bool) {
         self.with(core, |shard, _| {
             let mut config = (*shard.config).clone();
             config.maxmemory = u64::from(pressed);
@@ -257,7 +257,7 @@ impl World {
 
     /// Starts a move to a random slot map from a random shard. The map often gives all slots to one shard, and pins
     /// some slots that have keys.
-    pub fn move_slots(&self, rng: &mut Dice) {
+    pub fn move_slots(&self, rng: &mut Rng) {
         let mut ends: Vec<u16> =
             (1..self.cores.len()).map(|_| [0, SLOTS, rng.below(SLOTS.into()) as u16][rng.below(3)]).collect();
         ends.sort_unstable();
@@ -267,8 +267,8 @@ impl World {
         let used = self.data().into_keys().map(|(_, key)| crate::slots::slot_of(key.as_bytes()));
         let chosen: Vec<u16> = used.filter(|_| rng.below(4) == 0).take(2).collect();
         let pins = chosen.into_iter().map(|slot| (slot, rng.below(self.cores.len())));
-        let target = SlotMap::with_counts(&counts).expect("all slots").pinning(pins);
-        let core = self.cores[self.any_core(rng)].clone();
+        let target = SlotMap::with_counts(&counts).expect("all slots").with_pins(pins);
+        let core = self.cores[self.any_shard(rng)].clone();
         core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, Need::Required).await) });
     }
 
@@ -330,7 +330,7 @@ impl World {
     }
 
     /// Asserts that no client waits, and no lock is held, without a reason.
-    pub fn assert_at_rest(&mut self, peers: &[Peer]) {
+    pub fn assert_idle(&mut self, peers: &[Peer]) {
         // An existing stream may have nothing new for its waiters, so offer every key again and check that none is
         // served.
         let blocked = self.blocked_clients();
@@ -347,7 +347,7 @@ impl World {
                     shard.transactions.locks().len(),
                     shard.transactions.locks().waiting()
                 );
-                assert!(shard.transactions.are_still(0), "shard {core}: leftover transactions or reserved keys");
+                assert!(shard.transactions.is_idle_except(0), "shard {core}: leftover transactions or reserved keys");
             });
         }
         for peer in peers {
@@ -361,7 +361,7 @@ impl World {
         }
     }
 
-    pub fn any_core(&self, rng: &mut Dice) -> usize {
+    pub fn any_shard(&self, rng: &mut Rng) -> usize {
         rng.below(self.cores.len())
     }
 }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::base::clock;
-use crate::commands::blocking::{AtTimeout, Block, Blocking};
+use crate::commands::blocking::{TimeoutReply, Block, Blocking};
 use crate::commands::clients::UnblockReason;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler};
@@ -24,11 +24,11 @@ use crate::runtime::{Core, SocketId};
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
 use crate::shard::call::Call;
 use crate::shard::control::{Acknowledged, Control};
-use crate::shard::limits::HANG_UPS_ASKED;
+use crate::shard::limits::HANG_UP_CHECKS_PER_ROUND;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::coordinator::ShardSet;
-use crate::transaction::waiters::{Name, Turn, Waiter, Want};
+use crate::transaction::waiters::{KeyId, Turn, Waiter, WaitCondition};
 
 const UNBLOCKED: Error = Error::text("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 pub const NO_FILE: Error = Error::text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
@@ -44,7 +44,7 @@ pub struct BlockedClients {
     /// The blocked clients, by serial number.
     sockets: BTreeMap<u64, SocketId>,
     /// The serial of the last client checked for a hang-up.
-    asked: u64,
+    last_checked: u64,
     /// Pairs of deadline and serial number.
     deadlines: BTreeSet<(u64, u64)>,
     last_serial: u64,
@@ -64,11 +64,11 @@ impl BlockedClients {
 }
 
 /// A request to a key's owner to register a blocked command for that key.
-pub struct Wish {
+pub struct WaitRequest {
     turn: Turn,
-    name: Name,
+    name: KeyId,
     key: Box<[u8]>,
-    want: Want,
+    want: WaitCondition,
 }
 
 impl Shard {
@@ -85,7 +85,7 @@ impl Shard {
             Some(block) => {
                 self.start_waiting(io, client, call, args, block, response.nanoseconds);
             }
-            None => self.book_run(client, call.id, args, &response),
+            None => self.record_run(client, call.id, args, &response),
         }
     }
 
@@ -100,21 +100,21 @@ impl Shard {
         nanoseconds: u64,
     ) -> Waiter {
         self.transactions.blocked.last_serial += 1;
-        let waiter = Waiter { core: self.id, socket: client.socket, serial: self.transactions.blocked.last_serial };
-        self.send_wishes(io, waiter, call.database, args, &block);
+        let waiter = Waiter { shard: self.id, socket: client.socket, serial: self.transactions.blocked.last_serial };
+        self.send_wait_requests(io, waiter, call.database, args, &block);
         self.transactions.blocked.sockets.insert(waiter.serial, client.socket);
         self.transactions.blocked.deadlines.extend(block.until_ms.map(|at| (at, waiter.serial)));
         client.blocked = Some(Box::new(Blocked {
             waiter,
             command: call.id,
-            args: self.data.blocking.again.take().unwrap_or_else(|| args.to_owned()),
+            args: self.data.blocking.retry_args.take().unwrap_or_else(|| args.to_owned()),
             database: call.database,
             touches: call.touches,
             keys: block.keys,
             until_ms: block.until_ms,
-            at_timeout: block.at_timeout,
-            beside: block.beside,
-            acknowledgements: None,
+            at_timeout: block.timeout_reply,
+            extra_key: block.extra_key,
+            ack_wait_id: None,
             nanoseconds,
         }));
         client.paused_by.add(PauseReason::BLOCKED);
@@ -125,22 +125,22 @@ impl Shard {
     }
 
     /// Registers a waiter with the owners of its keys.
-    fn send_wishes(&mut self, io: &mut ShardIo, waiter: Waiter, db: usize, args: &Args<'_>, block: &Block) {
-        let mut requests: Vec<Vec<Wish>> = (0..self.shards()).map(|_| Vec::new()).collect();
+    fn send_wait_requests(&mut self, io: &mut ShardIo, waiter: Waiter, db: usize, args: &Args<'_>, block: &Block) {
+        let mut requests: Vec<Vec<WaitRequest>> = (0..self.shards()).map(|_| Vec::new()).collect();
         for (at, argument) in block.keys.clone().enumerate() {
             let key = args.get(argument);
-            let name = Name::new(db, self.data.keyspace.hasher().hash(key));
-            let owner = self.slots.core_of(name.slot);
-            let news = block.news.get(at).cloned().unwrap_or_default();
-            let want = Want { kind: block.kind, wakes_when_gone: block.wakes_when_gone, news };
-            requests[owner].push(Wish { turn: Turn { waiter, argument }, name, key: key.into(), want });
+            let name = KeyId::new(db, self.data.keyspace.hasher().hash(key));
+            let owner = self.slots.shard_of(name.slot);
+            let news = block.wake_conditions.get(at).cloned().unwrap_or_default();
+            let want = WaitCondition { kind: block.kind, wakes_when_gone: block.wakes_on_delete, news };
+            requests[owner].push(WaitRequest { turn: Turn { waiter, argument }, name, key: key.into(), want });
         }
         for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
             self.notify(io, shard, Notice::Blocked(requests));
         }
     }
 
-    pub(in crate::shard) fn enter_waiter(&mut self, requests: Vec<Wish>) {
+    pub(in crate::shard) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
         requests
             .into_iter()
             .for_each(|request| self.transactions.waiters.wait(request.name, &request.key, request.turn, request.want));
@@ -154,7 +154,7 @@ impl Shard {
         client: &mut Client,
         id: CommandId,
         args: &Args<'_>,
-        at_timeout: AtTimeout,
+        at_timeout: TimeoutReply,
     ) -> Waiter {
         let handler = |_: &mut crate::commands::Ctx<'_>, _: &Args<'_>| Ok(());
         let call = Call::of(client, id, handler, false);
@@ -166,16 +166,16 @@ impl Shard {
     pub fn note_wait(&mut self, io: &mut ShardIo, waiter: Waiter, number: u64) {
         let noted = self.with_connection(waiter.socket, |_, connection| {
             let blocked = connection.client.blocked.as_mut().filter(|blocked| blocked.waiter == waiter)?;
-            blocked.acknowledgements = Some(number);
+            blocked.ack_wait_id = Some(number);
             Some(())
         });
         if noted.flatten().is_none() {
-            self.call_off_wait(io, number);
+            self.cancel_wait(io, number);
         }
     }
 
-    fn call_off_wait(&mut self, io: &mut ShardIo, number: u64) {
-        self.tell_replication(io, Control::WaitOver(number));
+    fn cancel_wait(&mut self, io: &mut ShardIo, number: u64) {
+        self.send_to_control(io, Control::WaitOver(number));
     }
 
     /// Ends a WAIT with the acknowledgements received, on success or at its timeout. `None` means that the node has
@@ -184,17 +184,17 @@ impl Shard {
         self.with_connection(waiter.socket, |shard, connection| {
             let client = &mut connection.client;
             let Some(blocked) = client.blocked.as_mut().filter(|blocked| blocked.waiter == waiter) else { return };
-            blocked.acknowledgements = None;
+            blocked.ack_wait_id = None;
             let Acknowledged { replicas, local, file_is_gone } = acknowledged.unwrap_or_default();
             blocked.at_timeout = match blocked.at_timeout {
-                AtTimeout::Pair(..) => AtTimeout::Pair(local.into(), replicas as i64),
-                _ => AtTimeout::Int(replicas as i64),
+                TimeoutReply::Pair(..) => TimeoutReply::Pair(local.into(), replicas as i64),
+                _ => TimeoutReply::Int(replicas as i64),
             };
             let error = match acknowledged {
                 None => Some(ROLE_CHANGED),
                 Some(_) => file_is_gone.then_some(NO_FILE),
             };
-            shard.give_up(io, client, error);
+            shard.abort_wait(io, client, error);
         });
     }
 
@@ -202,19 +202,19 @@ impl Shard {
     pub(in crate::shard) fn end_waiting(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Box<Blocked>> {
         let blocked = client.blocked.take()?;
         let waiter = blocked.waiter;
-        if let Some(number) = blocked.acknowledgements {
-            self.call_off_wait(io, number);
+        if let Some(number) = blocked.ack_wait_id {
+            self.cancel_wait(io, number);
         }
         self.transactions.blocked.sockets.remove(&waiter.serial);
         if let Some(at) = blocked.until_ms {
             self.transactions.blocked.deadlines.remove(&(at, waiter.serial));
         }
-        if self.slot_moves.postpones() {
-            self.slot_moves.gone.push(waiter);
+        if self.slot_moves.postpones_notices() {
+            self.slot_moves.unblocked.push(waiter);
             return Some(blocked);
         }
         let args = blocked.args.args();
-        let owners: ShardSet = blocked.keys.clone().map(|key| self.slots.core_of_key(args.get(key))).collect();
+        let owners: ShardSet = blocked.keys.clone().map(|key| self.slots.shard_of_key(args.get(key))).collect();
         for shard in owners.iter() {
             self.notify(io, shard, Notice::Unblocked(waiter));
         }
@@ -229,12 +229,12 @@ impl Shard {
     // Serving
 
     /// Returns the second key that a blocked command needs, if it is still blocked and needs one.
-    pub(super) fn wanted_beside(&self, turn: Turn) -> Option<(Name, Box<[u8]>)> {
+    pub(super) fn second_key_of(&self, turn: Turn) -> Option<(KeyId, Box<[u8]>)> {
         let blocked = self.blocked_by(turn)?;
         let (args, database) = (blocked.args.args(), blocked.database);
-        let key = args.get(blocked.beside?);
+        let key = args.get(blocked.extra_key?);
         let of_turn = args.get(turn.argument);
-        (key != of_turn).then(|| (Name::new(database, self.data.keyspace.hasher().hash(key)), key.into()))
+        (key != of_turn).then(|| (KeyId::new(database, self.data.keyspace.hasher().hash(key)), key.into()))
     }
 
     /// Returns a waiter's command id, if it is still blocked.
@@ -273,17 +273,17 @@ impl Shard {
         };
         let call = Call { database, visiting: true, blocks: true, ..Call::of(client, id, handler, touches) };
         let start = client.reply_start();
-        if client.session.is_checked()
+        if client.session.needs_acl_check()
             && let Err(error) = self.authorize(io, client, id, &blocked.args.args())
         {
             client.blocked = Some(blocked);
             self.end_waiting(io, client);
             self.reject(io, client, id, &error);
-            self.unmute(client, start);
-            return self.release(client, PauseReason::BLOCKED);
+            self.drop_reply_if_muted(client, start);
+            return self.resume_client(client, PauseReason::BLOCKED);
         }
         self.metrics.begin_command();
-        self.data.blocking = Blocking { serves: Some(argument), ..Blocking::default() };
+        self.data.blocking = Blocking { ready_key: Some(argument), ..Blocking::default() };
         let mut response = self.run_here(io, client, &call, &blocked.args.args());
         let still_blocked = std::mem::take(&mut self.data.blocking).block.is_some();
         blocked.nanoseconds += response.nanoseconds;
@@ -293,24 +293,24 @@ impl Shard {
             return;
         }
         if let Some(blocked) = self.end_waiting(io, client) {
-            self.book_run(client, id, &blocked.args.args(), &response);
+            self.record_run(client, id, &blocked.args.args(), &response);
         }
-        self.unmute(client, start);
-        self.release(client, PauseReason::BLOCKED);
+        self.drop_reply_if_muted(client, start);
+        self.resume_client(client, PauseReason::BLOCKED);
     }
 
     /// Drops the reply that was just written, if the client does not want it.
-    fn unmute(&mut self, client: &mut Client, start: ReplyStart) {
+    fn drop_reply_if_muted(&mut self, client: &mut Client, start: ReplyStart) {
         if std::mem::take(&mut client.output.muted) {
             client.drop_reply(start);
-            self.tell_late(client);
+            self.flush_deferred_pushes(client);
         }
     }
 
     // Timeouts and cancellation
 
     /// Ends a client's wait with its timeout reply, or with an error. Returns whether it was blocked.
-    fn give_up(&mut self, io: &mut ShardIo, client: &mut Client, error: Option<Error>) -> bool {
+    fn abort_wait(&mut self, io: &mut ShardIo, client: &mut Client, error: Option<Error>) -> bool {
         let Some(blocked) = self.end_waiting(io, client) else { return false };
         let start = client.reply_start();
         let at_timeout = blocked.at_timeout;
@@ -322,13 +322,13 @@ impl Shard {
                 Ok(())
             }
         });
-        self.unmute(client, start);
+        self.drop_reply_if_muted(client, start);
         let result = if failed { CallResult::Failed } else { CallResult::Ok };
         self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
         if self.metrics.observes(blocked.nanoseconds) {
             self.observe(client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
         }
-        self.release(client, PauseReason::BLOCKED);
+        self.resume_client(client, PauseReason::BLOCKED);
         true
     }
 
@@ -340,7 +340,7 @@ impl Shard {
             UnblockReason::Timeout => None,
             UnblockReason::Error => Some(UNBLOCKED),
         };
-        self.with_connection(socket, |shard, connection| shard.give_up(io, &mut connection.client, error))
+        self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, error))
             .unwrap_or(false)
     }
 
@@ -352,11 +352,11 @@ impl Shard {
             self.with_connection(socket, |shard, connection| {
                 let flags = connection.client.blocked.as_ref().map(|blocked| shard.commands.get(blocked.command).flags);
                 if let Some(redirect) = flags.and_then(|flags| shard.redirect_error(&connection.client, flags)) {
-                    shard.give_up(io, &mut connection.client, Some(redirect));
+                    shard.abort_wait(io, &mut connection.client, Some(redirect));
                     return;
                 }
-                shard.give_up(io, &mut connection.client, Some(ROLE_CHANGED));
-                shard.end(&mut connection.client);
+                shard.abort_wait(io, &mut connection.client, Some(ROLE_CHANGED));
+                shard.end_client(&mut connection.client);
             });
         }
     }
@@ -366,7 +366,7 @@ impl Shard {
         for socket in self.transactions.blocked.sockets.values().copied().collect::<Vec<_>>() {
             self.with_connection(socket, |shard, connection| {
                 if let Err(error) = shard.check_blocked(&connection.client) {
-                    shard.give_up(io, &mut connection.client, Some(error));
+                    shard.abort_wait(io, &mut connection.client, Some(error));
                 }
             });
         }
@@ -375,10 +375,10 @@ impl Shard {
     /// Detects blocked clients that disconnected silently. Otherwise they could be served in place of a live client
     /// until the sweep finds them.
     pub(in crate::shard) fn find_hung_up(&mut self, io: &mut ShardIo) {
-        let unchecked = (Bound::Excluded(self.transactions.blocked.asked), Bound::Unbounded);
-        let next = self.transactions.blocked.sockets.range(unchecked).take(HANG_UPS_ASKED);
+        let unchecked = (Bound::Excluded(self.transactions.blocked.last_checked), Bound::Unbounded);
+        let next = self.transactions.blocked.sockets.range(unchecked).take(HANG_UP_CHECKS_PER_ROUND);
         let (serials, sockets): (Vec<u64>, Vec<SocketId>) = next.map(|(serial, socket)| (*serial, *socket)).unzip();
-        self.transactions.blocked.asked = serials.last().copied().unwrap_or(0);
+        self.transactions.blocked.last_checked = serials.last().copied().unwrap_or(0);
         self.end_hung_up(io, &sockets);
     }
 
@@ -395,7 +395,7 @@ impl Shard {
         }
         if let Some((core, tasks)) = self.executor() {
             self.transactions.blocked.alarm_ms = Some(next);
-            tasks.spawn(ring(core, next, next.saturating_sub(now_ms)));
+            tasks.spawn(run_timer(core, next, next.saturating_sub(now_ms)));
         }
     }
 
@@ -410,7 +410,7 @@ impl Shard {
         {
             self.transactions.blocked.deadlines.pop_first();
             if let Some(socket) = self.transactions.blocked.sockets.get(&serial).copied() {
-                self.with_connection(socket, |shard, connection| shard.give_up(io, &mut connection.client, None));
+                self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));
             }
         }
         if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.now_ms) {
@@ -421,7 +421,7 @@ impl Shard {
     }
 }
 
-async fn ring(core: Rc<Core<Shard>>, alarm_ms: u64, sleep_ms: u64) {
+async fn run_timer(core: Rc<Core<Shard>>, alarm_ms: u64, sleep_ms: u64) {
     core.tasks.sleep(Duration::from_millis(sleep_ms)).await;
     core.with(|shard, io| shard.time_out(io, alarm_ms));
 }

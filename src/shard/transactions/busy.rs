@@ -47,7 +47,7 @@ impl Shard {
 
     /// Fails with BUSY if a busy script holds locks. For commands such as SAVE, which need the whole node and cannot be
     /// refused later.
-    pub(in crate::shard) fn no_script_is_busy(&self) -> Outcome {
+    pub(in crate::shard) fn check_no_busy_script(&self) -> Outcome {
         if self.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
     }
 
@@ -55,30 +55,30 @@ impl Shard {
     pub(super) fn refuse_waiters(&mut self, io: &mut ShardIo) {
         let locks = &self.transactions.locks;
         self.transactions.busy.retain(|ticket, _| locks.contains(*ticket));
-        if locks.waiting() == 0 && self.transactions.under_way.waiting_whole.is_empty() {
+        if locks.waiting() == 0 && self.transactions.in_progress.waiting_whole.is_empty() {
             return;
         }
         for (busy, kind) in self.transactions.busy.clone() {
-            self.spread_busy(io, busy, kind);
+            self.propagate_busy(io, busy, kind);
             let waiting = self.transactions.locks.waiting_for(busy).filter(|(_, waiter)| can_be_refused(waiter));
             for ticket in waiting.map(|(ticket, _)| ticket).collect::<Vec<_>>() {
-                if let Some(waiter) = self.transactions.locks.cancel(ticket, &mut self.transactions.under_way.granted) {
+                if let Some(waiter) = self.transactions.locks.cancel(ticket, &mut self.transactions.in_progress.granted) {
                     self.refuse_waiter(io, waiter, kind.busy());
                 }
             }
             // These have not requested their locks yet, and may be queued after the script itself.
-            for (parts, work) in std::mem::take(&mut self.transactions.under_way.waiting_whole) {
+            for (parts, work) in std::mem::take(&mut self.transactions.in_progress.waiting_whole) {
                 if self.can_refuse(&work) {
-                    self.transactions.under_way.refused.push((work, kind.busy()));
+                    self.transactions.in_progress.refused.push((work, kind.busy()));
                 } else {
-                    self.transactions.under_way.waiting_whole.push_back((parts, work));
+                    self.transactions.in_progress.waiting_whole.push_back((parts, work));
                 }
             }
         }
     }
 
     /// Marks as busy the waiters for a busy lock that cannot be refused.
-    fn spread_busy(&mut self, io: &mut ShardIo, busy: Ticket, kind: ScriptKind) {
+    fn propagate_busy(&mut self, io: &mut ShardIo, busy: Ticket, kind: ScriptKind) {
         let mut stuck = Vec::new();
         for (ticket, waiter) in self.transactions.locks.waiting_for(busy).filter(|(_, waiter)| !can_be_refused(waiter))
         {
@@ -108,7 +108,7 @@ impl Shard {
                 self.answer_batch(io, from, batch);
             }
             Waiter::CheckOut { from, mut checkout } => {
-                self.transactions.under_way.waiting.remove(&(from, checkout.transaction));
+                self.transactions.in_progress.waiting.remove(&(from, checkout.transaction));
                 checkout.refusal = Some(error);
                 self.answer_check_out(io, from, checkout);
             }
@@ -150,7 +150,7 @@ impl Shard {
                     if !std::mem::take(&mut client.output.muted) {
                         shard.reply_error(client, &error);
                     }
-                    shard.release(client, PauseReason::TRANSACTION);
+                    shard.resume_client(client, PauseReason::TRANSACTION);
                 });
             }
             Work::Block { socket } => {
@@ -166,7 +166,7 @@ impl Shard {
 
 fn can_be_refused(waiter: &Waiter) -> bool {
     match waiter {
-        Waiter::Commands { batch, .. } => !batch.requests.iter().any(|request| request.origin.applied),
+        Waiter::Commands { batch, .. } => !batch.requests.iter().any(|request| request.origin.from_primary),
         Waiter::CheckOut { checkout, .. } => checkout.can_be_refused,
         Waiter::Job(_) => true,
         Waiter::Round(_) | Waiter::SlotRemoval => false,

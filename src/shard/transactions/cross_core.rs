@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 
-use super::put_off::AllPutOff;
-use crate::commands::traits::Traits;
+use super::put_off::PostponedQueue;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
 use crate::keyspace::Change;
 use crate::keyspace::ExpiryMode;
@@ -26,7 +26,7 @@ use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, Parts, Plan};
 use crate::transaction::coordinator::{Action, Answer, Coordinator, ShardSet};
 use crate::transaction::locks::{Acquired, Claims, Mode, Ticket};
-use crate::transaction::waiters::{Name, Turn};
+use crate::transaction::waiters::{KeyId, Turn};
 
 /// The work that runs once all locks are held.
 pub enum Work {
@@ -37,9 +37,9 @@ pub enum Work {
     /// The next commands of a client's running block, whose transaction holds the locks.
     Step { socket: SocketId },
     /// A blocked command whose turn was postponed until all its keys are available.
-    Serve { turn: Turn, name: Name },
+    Serve { turn: Turn, name: KeyId },
     /// A task, which receives the transaction's number and ends it itself. `traits` describes its work under the locks.
-    Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: Traits },
+    Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: CombinedFlags },
     /// A script, which ends the transaction itself.
     Script(Box<scripts::Job>),
 }
@@ -74,14 +74,14 @@ pub enum Waiter {
     /// A rare operation to run under the lock.
     Job(Job),
     /// Blocked clients wait for this key.
-    Round(Name),
+    Round(KeyId),
     /// The keys of lost slots are to be removed.
     SlotRemoval,
 }
 
 /// This shard's transactions in progress, and the work that is waiting for locks or ready to resume.
 #[derive(Default)]
-pub struct UnderWay {
+pub struct InProgress {
     slab: slab::Slab<Transaction>,
     /// Transactions that hold all their locks and have not run yet.
     ready: Vec<usize>,
@@ -90,7 +90,7 @@ pub struct UnderWay {
     /// Waiters that were granted a lock and have not resumed yet.
     pub(super) granted: Vec<(Ticket, Waiter)>,
     /// Work that waits for a pause to end.
-    pub(super) put_off: AllPutOff,
+    pub(super) postponed: PostponedQueue,
     /// Check-outs waiting for locks on this shard, by requesting shard and transaction, so that they can be cancelled.
     pub(super) waiting: HashMap<(usize, usize), Ticket>,
     /// This shard's transaction that holds, or is acquiring, the whole-node lock.
@@ -100,15 +100,15 @@ pub struct UnderWay {
     pub(super) waiting_whole: VecDeque<(Parts, Work)>,
 }
 
-impl UnderWay {
+impl InProgress {
     /// Returns whether any work is ready to resume.
-    fn is_waiting(&self) -> bool {
+    fn has_runnable(&self) -> bool {
         !(self.granted.is_empty() && self.ready.is_empty() && self.refused.is_empty())
     }
 
     /// Returns whether nothing is in progress except `allowed` transactions.
-    pub(super) fn are_still(&self, allowed: usize) -> bool {
-        self.slab.len() == allowed && !self.is_waiting() && self.put_off.is_empty() && self.waiting_whole.is_empty()
+    pub(super) fn is_idle_except(&self, allowed: usize) -> bool {
+        self.slab.len() == allowed && !self.has_runnable() && self.postponed.is_empty() && self.waiting_whole.is_empty()
     }
 
     pub(super) fn take_work(&mut self, number: usize) -> Option<Work> {
@@ -120,8 +120,8 @@ impl UnderWay {
     }
 
     /// Returns fresh copies of a transaction's requests to each shard, for a retry.
-    pub(super) fn parts_again(&self, number: usize) -> Parts {
-        let again = |(shard, part): &(usize, Option<Box<CheckOut>>)| Some((*shard, Box::new(part.as_ref()?.again())));
+    pub(super) fn parts_for_retry(&self, number: usize) -> Parts {
+        let again = |(shard, part): &(usize, Option<Box<CheckOut>>)| Some((*shard, Box::new(part.as_ref()?.for_retry())));
         self.slab[number].parts.iter().filter_map(again).collect()
     }
 }
@@ -130,7 +130,7 @@ impl Shard {
     // The coordinator's side
 
     /// Begins a transaction and returns its number on this shard.
-    pub(in crate::shard) fn begin(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> usize {
+    pub(in crate::shard) fn begin_transaction(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> usize {
         self.begin_with(io, plan.into_parts(), work)
     }
 
@@ -146,19 +146,19 @@ impl Shard {
             _ => (Coordinator::start(participants, &mut actions), None),
         };
         let can_be_refused = self.can_refuse(&work);
-        let entry = self.transactions.under_way.slab.vacant_entry();
+        let entry = self.transactions.in_progress.slab.vacant_entry();
         let number = entry.key();
         for part in parts.iter_mut().filter_map(|(_, part)| part.as_mut()) {
             (part.transaction, part.can_be_refused) = (number, can_be_refused);
         }
         entry.insert(Transaction { coordinator, parts, work: Some(work), refusal });
         self.metrics.stats.counters.transactions += 1;
-        self.act(io, number, actions);
+        self.execute_actions(io, number, actions);
         number
     }
 
     /// Executes the coordinator's actions.
-    fn act(&mut self, io: &mut ShardIo, number: usize, actions: Vec<Action>) {
+    fn execute_actions(&mut self, io: &mut ShardIo, number: usize, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Try(shard) => self.send_check_out(io, number, shard, false),
@@ -167,17 +167,17 @@ impl Shard {
                     self.send_check_out(io, number, shard, true);
                 }
                 Action::GiveBack(shard) => {
-                    let again = self.part(number, shard).as_deref().map(|part| Box::new(part.again()));
+                    let again = self.part(number, shard).as_deref().map(|part| Box::new(part.for_retry()));
                     self.send_check_in(io, number, shard);
                     *self.part(number, shard) = again;
                 }
                 Action::CheckIn(shard) => self.send_check_in(io, number, shard),
-                Action::Run => self.transactions.under_way.ready.push(number),
+                Action::Run => self.transactions.in_progress.ready.push(number),
                 Action::Done => {
-                    let Transaction { work, refusal, .. } = self.transactions.under_way.slab.remove(number);
-                    self.transactions.under_way.refused.extend(work.zip(refusal));
-                    if self.transactions.under_way.whole.take_if(|whole| *whole == number).is_some() {
-                        self.begin_next_whole(io);
+                    let Transaction { work, refusal, .. } = self.transactions.in_progress.slab.remove(number);
+                    self.transactions.in_progress.refused.extend(work.zip(refusal));
+                    if self.transactions.in_progress.whole.take_if(|whole| *whole == number).is_some() {
+                        self.begin_next_whole_node(io);
                     }
                 }
             }
@@ -185,7 +185,7 @@ impl Shard {
     }
 
     fn part(&mut self, number: usize, shard: usize) -> &mut Option<Box<CheckOut>> {
-        let parts = &mut self.transactions.under_way.slab[number].parts;
+        let parts = &mut self.transactions.in_progress.slab[number].parts;
         match parts.iter_mut().find(|(of, _)| *of == shard) {
             Some((_, part)) => part,
             None => unreachable!("shard {shard} has no part in the transaction"),
@@ -224,26 +224,26 @@ impl Shard {
             self.metrics.stats.counters.transactions_refused += 1;
             Answer::Refused
         };
-        if checkout.unsaved {
+        if checkout.needs_fsync {
             self.note_written_elsewhere();
         }
         if checkout.refusal.is_some() {
-            let transaction = &mut self.transactions.under_way.slab[number];
+            let transaction = &mut self.transactions.in_progress.slab[number];
             transaction.refusal.clone_from(&checkout.refusal);
             transaction.coordinator.abort();
         }
         *self.part(number, from) = Some(checkout);
         let mut actions = Vec::new();
-        self.transactions.under_way.slab[number].coordinator.answer(from, answer, &mut actions);
-        self.act(io, number, actions);
+        self.transactions.in_progress.slab[number].coordinator.answer(from, answer, &mut actions);
+        self.execute_actions(io, number, actions);
     }
 
     /// Installs the entries borrowed from other shards. Returns whether a watched key has changed.
     fn accept_borrowed(&mut self, number: usize) -> bool {
         let mut broken = false;
-        for (shard, part) in &mut self.transactions.under_way.slab[number].parts {
+        for (shard, part) in &mut self.transactions.in_progress.slab[number].parts {
             let Some(part) = part else { continue };
-            broken |= part.broken;
+            broken |= part.watch_failed;
             if *shard != self.id {
                 self.caching.borrow_readers(part);
                 part.visit(self.data.borrowed());
@@ -255,15 +255,15 @@ impl Shard {
     /// Moves the change records of borrowed keys into their transaction, for the owners. Must run before another
     /// transaction does, which can happen while a block waits for a task.
     pub(super) fn collect_changes(&mut self, number: usize) {
-        let part = self.transactions.under_way.slab[number].parts.iter().find_map(|(_, part)| part.as_ref());
-        self.invalidate_borrowed(part.map(|part| (part.author_core.unwrap_or(self.id), part.author)));
+        let part = self.transactions.in_progress.slab[number].parts.iter().find_map(|(_, part)| part.as_ref());
+        self.invalidate_borrowed(part.map(|part| (part.client_shard.unwrap_or(self.id), part.client)));
         let Some(changes) = self.data.take_borrowed_changes() else { return };
         changes.iter().for_each(|(change, key)| self.note_for_owner(number, change, key));
     }
 
     /// Records a change to a borrowed key, which its owner processes when the key is returned.
     pub(in crate::shard) fn note_for_owner(&mut self, number: usize, change: &Change, key: &[u8]) {
-        let owner = self.slots.core_of(change.hash.slot);
+        let owner = self.slots.shard_of(change.hash.slot);
         if let Some(part) = self.part(number, owner) {
             part.changes.push(change.db, change.hash, key, change.what);
         }
@@ -271,7 +271,7 @@ impl Shard {
 
     /// Returns the locks that a transaction holds, with their shards.
     pub(in crate::shard) fn tickets_of(&self, number: usize) -> impl Iterator<Item = (usize, Ticket)> {
-        self.transactions.under_way.slab[number]
+        self.transactions.in_progress.slab[number]
             .parts
             .iter()
             .filter_map(|(shard, part)| Some((*shard, part.as_ref()?.ticket?)))
@@ -279,17 +279,17 @@ impl Shard {
 
     /// Returns this shard's transaction that holds the whole-node lock, or is next to get it.
     pub(in crate::shard) fn whole_node_transaction(&self) -> Option<usize> {
-        self.transactions.under_way.whole
+        self.transactions.in_progress.whole
     }
 
     /// Ends a transaction: returns all borrowed entries and releases the locks.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
         let here = self.id;
         self.collect_changes(number);
-        for (shard, part) in &mut self.transactions.under_way.slab[number].parts {
+        for (shard, part) in &mut self.transactions.in_progress.slab[number].parts {
             if let Some(part) = part.as_mut().filter(|_| *shard != here) {
                 self.caching.return_readers(part);
-                part.leave(self.data.borrowed());
+                part.reclaim_entries(self.data.borrowed());
             }
         }
         self.data.absorb_borrowed_stats();
@@ -299,20 +299,20 @@ impl Shard {
     /// Checks in all of a transaction's parts, which releases its locks.
     pub(super) fn give_back_all(&mut self, io: &mut ShardIo, number: usize) {
         let mut actions = Vec::new();
-        self.transactions.under_way.slab[number].coordinator.ran(&mut actions);
-        self.act(io, number, actions);
+        self.transactions.in_progress.slab[number].coordinator.ran(&mut actions);
+        self.execute_actions(io, number, actions);
     }
 
     /// Runs a transaction that holds all its locks.
     fn run_transaction(&mut self, io: &mut ShardIo, number: usize) {
-        if self.gates.paused && self.put_off_transaction(io, number) {
+        if self.gates.paused && self.postpone_transaction(io, number) {
             return;
         }
         let broken = self.accept_borrowed(number);
-        match self.transactions.under_way.slab[number].work.take() {
+        match self.transactions.in_progress.slab[number].work.take() {
             Some(Work::Command { socket, batch }) => {
                 self.with_connection(socket, |shard, connection| {
-                    shard.run_alone(io, &mut connection.client, &batch);
+                    shard.run_checked_out_command(io, &mut connection.client, &batch);
                 });
                 self.recycle(batch);
                 self.end_transaction(io, number);
@@ -333,7 +333,7 @@ impl Shard {
             }
             Some(Work::Serve { turn, name }) => {
                 self.serve_waiter(io, turn);
-                let owner = self.slots.core_of(name.slot);
+                let owner = self.slots.shard_of(name.slot);
                 if let Some(part) = self.part(number, owner) {
                     part.resumes = Some(name);
                 }
@@ -353,12 +353,12 @@ impl Shard {
             // happen there, in the block's log.
             self.data.keyspace.set_expiry_mode(ExpiryMode::Hidden);
             self.hand_out(io, from, None, checkout);
-            self.rest_expiry_mode();
+            self.reset_expiry_mode();
         } else if checkout.waits {
             // The check-out keeps its claims, because a pause may make it ask again.
             let (claims, number) = (checkout.claims.clone(), checkout.transaction);
             if let Some(ticket) = self.acquire(&claims, Waiter::CheckOut { from, checkout }) {
-                self.transactions.under_way.waiting.insert((from, number), ticket);
+                self.transactions.in_progress.waiting.insert((from, number), ticket);
             }
         } else if let Some(ticket) = self.transactions.locks.try_acquire(&checkout.claims) {
             self.hand_out(io, from, Some(ticket), checkout);
@@ -371,9 +371,9 @@ impl Shard {
     fn hand_out(&mut self, io: &mut ShardIo, from: usize, ticket: Option<Ticket>, mut checkout: Box<CheckOut>) {
         checkout.granted = true;
         checkout.ticket = ticket;
-        checkout.broken = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
+        checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.id {
-            checkout.unsaved = self.gates.unsaved && self.lends_unsaved(&checkout.claims);
+            checkout.needs_fsync = self.gates.unsaved && self.lends_unsaved(&checkout.claims);
             self.lend(io, &mut checkout);
         }
         self.answer_check_out(io, from, checkout);
@@ -415,7 +415,7 @@ impl Shard {
     pub(in crate::shard) fn acquire(&mut self, claims: &Claims, waiter: Waiter) -> Option<Ticket> {
         let waits = match self.transactions.locks.acquire(claims, waiter) {
             Acquired::Now(ticket, waiter) => {
-                self.transactions.under_way.granted.push((ticket, waiter));
+                self.transactions.in_progress.granted.push((ticket, waiter));
                 None
             }
             Acquired::Later(ticket) => {
@@ -439,7 +439,7 @@ impl Shard {
         if !self.transactions.ready_keys.is_idle() && self.claim_ready(ticket) {
             return;
         }
-        self.transactions.locks.release(ticket, &mut self.transactions.under_way.granted);
+        self.transactions.locks.release(ticket, &mut self.transactions.in_progress.granted);
         self.set_lock_gate();
     }
 
@@ -459,40 +459,40 @@ impl Shard {
     }
 
     /// Resumes all work that has been granted its locks.
-    pub(in crate::shard) fn run_unlocked(&mut self, io: &mut ShardIo) {
-        self.go_on_after_pause(io);
+    pub(in crate::shard) fn run_granted(&mut self, io: &mut ShardIo) {
+        self.resume_after_pause(io);
         loop {
             if !self.transactions.busy.is_empty() {
                 self.refuse_waiters(io);
             }
-            if !self.transactions.under_way.is_waiting() && self.transactions.ready_keys.ready.is_empty() {
-                if self.transactions.under_way.waiting_whole.is_empty()
-                    || self.transactions.under_way.whole.is_some()
+            if !self.transactions.in_progress.has_runnable() && self.transactions.ready_keys.ready.is_empty() {
+                if self.transactions.in_progress.waiting_whole.is_empty()
+                    || self.transactions.in_progress.whole.is_some()
                     || self.defers_next_whole()
                 {
                     return;
                 }
                 self.retry_next_script(io);
             }
-            for (work, error) in std::mem::take(&mut self.transactions.under_way.refused) {
+            for (work, error) in std::mem::take(&mut self.transactions.in_progress.refused) {
                 self.refuse_work(io, work, error);
             }
-            for (ticket, waiter) in std::mem::take(&mut self.transactions.under_way.granted) {
-                self.go_on_with(io, ticket, waiter);
+            for (ticket, waiter) in std::mem::take(&mut self.transactions.in_progress.granted) {
+                self.resume_waiter(io, ticket, waiter);
             }
-            for number in std::mem::take(&mut self.transactions.under_way.ready) {
+            for number in std::mem::take(&mut self.transactions.in_progress.ready) {
                 self.run_transaction(io, number);
             }
             while let Some(name) = self.transactions.ready_keys.ready.pop_front() {
-                self.go_on_with_round(io, name);
+                self.continue_round(io, name);
             }
         }
     }
 
-    fn go_on_with(&mut self, io: &mut ShardIo, ticket: Ticket, waiter: Waiter) {
+    fn resume_waiter(&mut self, io: &mut ShardIo, ticket: Ticket, waiter: Waiter) {
         match waiter {
             Waiter::Commands { from, batch } if self.waits_for_pause(from, &batch.requests) => {
-                self.put_off(Some(ticket.arrival()), from, batch);
+                self.postpone_batch(Some(ticket.arrival()), from, batch);
                 self.release_lock(ticket);
             }
             Waiter::Commands { from, mut batch } => {
@@ -501,7 +501,7 @@ impl Shard {
                 self.answer_batch(io, from, batch);
             }
             Waiter::CheckOut { from, checkout } => {
-                self.transactions.under_way.waiting.remove(&(from, checkout.transaction));
+                self.transactions.in_progress.waiting.remove(&(from, checkout.transaction));
                 self.hand_out(io, from, Some(ticket), checkout);
             }
             Waiter::Job(job) => {
@@ -525,35 +525,35 @@ impl Shard {
     ) {
         client.paused_by.add(PauseReason::TRANSACTION);
         let socket = client.socket;
-        client.block.transaction = Some(self.begin(io, plan, Work::Command { socket, batch }));
+        client.block.transaction = Some(self.begin_transaction(io, plan, Work::Command { socket, batch }));
     }
 
     /// Begins a whole-node transaction, or queues it after this shard's earlier ones. Returns its number if it has
     /// begun.
-    pub(in crate::shard) fn begin_whole(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
-        if self.transactions.under_way.whole.is_some()
-            || !self.transactions.under_way.waiting_whole.is_empty()
+    pub(in crate::shard) fn begin_whole_node(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
+        if self.transactions.in_progress.whole.is_some()
+            || !self.transactions.in_progress.waiting_whole.is_empty()
             || self.defers_new_whole(&work)
         {
-            self.transactions.under_way.waiting_whole.push_back((plan.into_parts(), work));
+            self.transactions.in_progress.waiting_whole.push_back((plan.into_parts(), work));
             return None;
         }
-        self.transactions.under_way.whole = Some(self.begin(io, plan, work));
-        self.transactions.under_way.whole
+        self.transactions.in_progress.whole = Some(self.begin_transaction(io, plan, work));
+        self.transactions.in_progress.whole
     }
 
     /// Begins the next queued whole-node transaction, if none is in progress. A script that may not need the lock is
     /// left to [`Shard::retry_next_script`].
-    pub(super) fn begin_next_whole(&mut self, io: &mut ShardIo) {
-        while self.transactions.under_way.whole.is_none()
+    pub(super) fn begin_next_whole_node(&mut self, io: &mut ShardIo) {
+        while self.transactions.in_progress.whole.is_none()
             && !self.defers_next_whole()
-            && let Some((parts, work)) = self.transactions.under_way.waiting_whole.pop_front()
+            && let Some((parts, work)) = self.transactions.in_progress.waiting_whole.pop_front()
         {
             if matches!(&work, Work::Script(job) if job.may_retry()) {
-                self.transactions.under_way.waiting_whole.push_front((parts, work));
+                self.transactions.in_progress.waiting_whole.push_front((parts, work));
                 return io.tick_again();
             }
-            self.transactions.under_way.whole = self.begin_late(io, parts, work);
+            self.transactions.in_progress.whole = self.begin_queued(io, parts, work);
         }
     }
 
@@ -562,21 +562,21 @@ impl Shard {
     /// take it too, for as long as they keep coming.
     #[cold]
     fn retry_next_script(&mut self, io: &mut ShardIo) {
-        match self.transactions.under_way.waiting_whole.pop_front() {
+        match self.transactions.in_progress.waiting_whole.pop_front() {
             Some((_, Work::Script(job))) if job.may_retry() => self.retry_script(io, job),
-            Some(other) => self.transactions.under_way.waiting_whole.push_front(other),
+            Some(other) => self.transactions.in_progress.waiting_whole.push_front(other),
             None => {}
         }
-        self.begin_next_whole(io);
+        self.begin_next_whole_node(io);
     }
 
     /// Begins a queued transaction and returns its number, unless its client has disconnected.
-    pub(super) fn begin_late(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
+    pub(super) fn begin_queued(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
         let client = match work {
             Work::Command { socket, .. } | Work::Block { socket } => Some(socket),
             Work::Step { .. } | Work::Serve { .. } | Work::Task { .. } | Work::Script(_) => None,
         };
-        if client.is_some_and(|socket| !self.still_waits(io, socket)) {
+        if client.is_some_and(|socket| !self.is_still_connected(io, socket)) {
             return None;
         }
         let number = self.begin_with(io, parts, work);
@@ -588,7 +588,7 @@ impl Shard {
 
     /// Returns whether a client can still be answered. A half-closed client can, and a closed one looks the same until
     /// something is sent.
-    fn still_waits(&mut self, io: &mut ShardIo, socket: SocketId) -> bool {
+    fn is_still_connected(&mut self, io: &mut ShardIo, socket: SocketId) -> bool {
         if io.fd(socket).is_some_and(net::is_broken) {
             self.close(io, socket);
         }
@@ -596,8 +596,8 @@ impl Shard {
     }
 
     /// Cancels the transaction of a disconnected client, if it has not run yet.
-    pub(in crate::shard) fn call_off(&mut self, io: &mut ShardIo, number: usize, client: SocketId) {
-        let Some(transaction) = self.transactions.under_way.slab.get_mut(number) else { return };
+    pub(in crate::shard) fn cancel_transaction(&mut self, io: &mut ShardIo, number: usize, client: SocketId) {
+        let Some(transaction) = self.transactions.in_progress.slab.get_mut(number) else { return };
         match &transaction.work {
             Some(Work::Command { socket, .. } | Work::Block { socket }) if *socket == client => {}
             // It has already run, or its number was reused.
@@ -610,9 +610,9 @@ impl Shard {
     }
 
     /// On the owner: cancels another shard's lock request, if it is still waiting.
-    pub(in crate::shard) fn end_wait_for_locks(&mut self, io: &mut ShardIo, from: usize, number: usize) {
-        let Some(ticket) = self.transactions.under_way.waiting.remove(&(from, number)) else { return };
-        match self.transactions.locks.cancel(ticket, &mut self.transactions.under_way.granted) {
+    pub(in crate::shard) fn cancel_check_out(&mut self, io: &mut ShardIo, from: usize, number: usize) {
+        let Some(ticket) = self.transactions.in_progress.waiting.remove(&(from, number)) else { return };
+        match self.transactions.locks.cancel(ticket, &mut self.transactions.in_progress.granted) {
             Some(Waiter::CheckOut { from, checkout }) => self.answer_check_out(io, from, checkout),
             Some(_) => unreachable!("only check-outs are cancelled"),
             // The lock was already granted, and the waiter is about to resume.
@@ -629,11 +629,11 @@ impl Shard {
         io: &mut ShardIo,
         author: SocketId,
         mode: Mode,
-        traits: Traits,
+        traits: CombinedFlags,
         sender: Sender<Result<usize, Error>>,
     ) {
         let mut plan = Plan::new(&self.slots, author);
         plan.all(mode);
-        self.begin_whole(io, plan, Work::Task { socket: author, sender, traits });
+        self.begin_whole_node(io, plan, Work::Task { socket: author, sender, traits });
     }
 }

@@ -29,7 +29,7 @@ impl Deferred {
 impl Shard {
     /// Whether the first request in line for the whole-node lock stays out of the lock queues for now.
     pub(super) fn defers_next_whole(&self) -> bool {
-        let next = self.transactions.under_way.waiting_whole.front();
+        let next = self.transactions.in_progress.waiting_whole.front();
         !self.transactions.deferred.is_overdue && next.is_some_and(|(_, work)| self.would_defer(work))
     }
 

@@ -35,7 +35,7 @@ pub struct Transactions {
     ready_keys: ready_keys::ReadyKeys,
 
     // For this shard's clients
-    under_way: cross_core::UnderWay,
+    in_progress: cross_core::InProgress,
     blocked: blocking::BlockedClients,
 }
 
@@ -58,8 +58,8 @@ impl Transactions {
     }
 
     /// Returns whether nothing is in progress except `allowed` transactions.
-    pub fn are_still(&self, allowed: usize) -> bool {
-        self.under_way.are_still(allowed) && self.deferred.is_empty() && self.ready_keys.are_still()
+    pub fn is_idle_except(&self, allowed: usize) -> bool {
+        self.in_progress.is_idle_except(allowed) && self.deferred.is_empty() && self.ready_keys.is_fully_idle()
     }
 
     /// Marks a key as modified, so that EXEC fails for the clients that watch it.
@@ -79,8 +79,8 @@ impl Transactions {
         (self.waiters.take_slots(slots), self.watches.take_slots(slots))
     }
 
-    pub fn take_in(&mut self, queues: Vec<MovedQueue>, versions: MovedVersions) {
-        self.waiters.take_in(queues);
-        self.watches.take_in(versions);
+    pub fn insert_moved(&mut self, queues: Vec<MovedQueue>, versions: MovedVersions) {
+        self.waiters.insert_moved(queues);
+        self.watches.insert_moved(versions);
     }
 }

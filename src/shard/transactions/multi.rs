@@ -12,8 +12,8 @@ use super::cross_core::Work;
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
-use crate::commands::sort::looks_elsewhere;
-use crate::commands::traits::Traits;
+use crate::commands::sort::uses_pattern_keys;
+use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Handler, Outcome, Server};
 use crate::journal::log::LogBlock;
 use crate::observe::monitor;
@@ -23,7 +23,7 @@ use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::multi::{Multi, Needs, Running, Tentative};
 use crate::shard::call::Call;
-use crate::shard::limits::{FETCHED_TOGETHER, TENTATIVE_REPLY_BYTES};
+use crate::shard::limits::{COMMANDS_PER_FETCH, TENTATIVE_REPLY_BYTES};
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots;
 use crate::transaction::checkout::{Plan, for_each_claim, for_each_lock, lock_key};
@@ -40,7 +40,7 @@ impl Shard {
         debug_assert!(client.block.queued.is_none(), "a nested MULTI is refused before it gets here");
         let batch = self.batches.take();
         let (database, failed) = (client.session.database, false);
-        let traits = Traits::default();
+        let traits = CombinedFlags::default();
         client.block.queued = Some(Box::new(Multi { batch, database, failed, traits, needs: Needs::Keys }));
         client.session.modes.in_multi = true;
     }
@@ -129,7 +129,7 @@ impl Shard {
         let multi = client.block.queued.take().ok_or(EXEC_WITHOUT)?;
         let watched = client.block.watched.take();
         let Multi { batch, failed, traits, mut needs, .. } = *multi;
-        let refused = if failed { Err(ABORTED) } else { self.afford(traits.flags()) };
+        let refused = if failed { Err(ABORTED) } else { self.make_room_for_block(traits.flags()) };
         if let Err(error) = refused {
             self.recycle(batch);
             self.forget_watched(io, watched);
@@ -137,12 +137,12 @@ impl Shard {
         }
         // Only the client's shard can refuse individual commands of a block.
         if client.session.restricted_user().is_some_and(|user| !self.allows_block(user, &batch)) {
-            needs = needs.max(Needs::Home);
+            needs = needs.max(Needs::HomeShard);
         }
         let (started, fetches) = (clock::ticks(), needs == Needs::Everything);
         let later = Out::default();
         let log = LogBlock::default();
-        let traits = if client.session.modes.applies { Traits::default() } else { traits };
+        let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { traits };
         let running = Running {
             batch,
             next: 0,
@@ -152,7 +152,7 @@ impl Shard {
             fetched: 0,
             is_probing: false,
             started,
-            later,
+            deferred_pushes: later,
             log,
             tentative: None,
         };
@@ -163,7 +163,7 @@ impl Shard {
     }
 
     /// Evicts to make room for a block, or aborts it.
-    fn afford(&mut self, flags: Flags) -> Outcome {
+    fn make_room_for_block(&mut self, flags: Flags) -> Outcome {
         if !self.gates.memory_limit {
             return Ok(());
         }
@@ -183,7 +183,7 @@ impl Shard {
         }
         let broken = !watched.iter().all(|watched| self.is_unchanged(io, watched));
         self.forget_watched(io, watched);
-        if needs == Needs::Answers {
+        if needs == Needs::RemoteReplies {
             // The block waits for tasks as a transaction does, so the client's later commands must wait too.
             client.paused_by.add(PauseReason::TRANSACTION);
         }
@@ -193,21 +193,21 @@ impl Shard {
     /// Returns the single shard on which a block can run without a transaction, if there is one.
     fn only_shard(&self, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
         let slots = &self.slots;
-        if needs > Needs::Home {
+        if needs > Needs::HomeShard {
             // Keys must be locked while the block waits for other shards, but without keys there is nothing to lock.
-            let locks_nothing = needs == Needs::Answers && watched.is_empty() && !self.names_keys(client);
+            let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !self.names_keys(client);
             return locks_nothing.then_some(self.id);
         }
-        if slots.cores() == 1 {
+        if slots.shard_count() == 1 {
             return Some(self.id);
         }
         let batch = &client.block.running.as_ref()?.batch;
         // A batch without commands would not identify its client.
-        let home = needs == Needs::Home || batch.requests.is_empty();
+        let home = needs == Needs::HomeShard || batch.requests.is_empty();
         let mut only = home.then_some(self.id);
         let mut several = false;
         let mut meet = |slot: u16| {
-            let shard = slots.core_of(slot);
+            let shard = slots.shard_of(slot);
             several |= *only.get_or_insert(shard) != shard;
         };
         watched.iter().for_each(|watched| meet(watched.hash.slot));
@@ -234,11 +234,11 @@ impl Shard {
         let Some(running) = &client.block.running else { return true };
         let unlocked = |watched: &Watched| self.transactions.locks.is_free(lock_key(watched.hash), Mode::Shared);
         watched.iter().all(unlocked)
-            && running.batch.requests.iter().all(|request| self.is_free(request.command, &running.batch.args(request)))
+            && running.batch.requests.iter().all(|request| self.are_keys_unlocked(request.command, &running.batch.args(request)))
     }
 
     /// Returns whether a command with only local keys is free of lock conflicts.
-    pub(in crate::shard) fn is_free(&self, id: CommandId, args: &Args<'_>) -> bool {
+    pub(in crate::shard) fn are_keys_unlocked(&self, id: CommandId, args: &Args<'_>) -> bool {
         let mut free = true;
         for_each_lock(self.commands.get(id), args, self.data.keyspace.hasher(), |key, mode| {
             free = free && self.transactions.locks.is_free(key, mode);
@@ -259,8 +259,8 @@ impl Shard {
         client.paused_by.add(PauseReason::TRANSACTION);
         let work = Work::Block { socket: client.socket };
         client.block.transaction = match needs {
-            Needs::Everything => self.begin_whole(io, plan, work),
-            Needs::Keys | Needs::Home | Needs::Answers => Some(self.begin(io, plan, work)),
+            Needs::Everything => self.begin_whole_node(io, plan, work),
+            Needs::Keys | Needs::HomeShard | Needs::RemoteReplies => Some(self.begin_transaction(io, plan, work)),
         };
     }
 
@@ -290,18 +290,18 @@ impl Shard {
         running.transaction = transaction;
         if self.gates.cluster && running.fetches && self.is_in_open_slot(&running.batch) {
             if broken {
-                return self.run_block(io, client, &Verdict::Broken);
+                return self.run_block(io, client, &Verdict::WatchFailed);
             }
             let mut plan = Plan::new(&self.slots, client.socket);
             self.plan_block(&mut plan, &running.batch);
-            if plan.is_away(self.id) {
-                plan.need_no_locks();
+            if plan.involves_other_shards(self.id) {
+                plan.mark_locked();
                 (running.is_probing, client.session.modes.in_block) = (true, true);
-                self.begin(io, plan, Work::Step { socket: client.socket });
+                self.begin_transaction(io, plan, Work::Step { socket: client.socket });
                 return;
             }
         }
-        let verdict = self.judge(&running.batch, running.traits, broken);
+        let verdict = self.decide_verdict(&running.batch, running.traits, broken);
         self.run_block(io, client, &verdict);
     }
 
@@ -319,14 +319,14 @@ impl Shard {
         if !matches!(verdict, Verdict::Runs) {
             running.next = count;
         }
-        self.clients.ready_output(client);
+        self.clients.ensure_output_buffer(client);
         let start = client.reply_start();
         self.begin_reply(client, verdict, count);
         self.mute(client, start);
         client.session.modes.in_block = true;
-        self.go_on_with_block(io, client);
+        self.continue_block(io, client);
         if self.gates.cluster
-            && let Some(running) = client.block.running.as_mut().filter(|running| running.traits.propagate())
+            && let Some(running) = client.block.running.as_mut().filter(|running| running.traits.may_propagate())
         {
             running.tentative = self.writable_slot(&running.batch).map(|slot| Tentative { slot, start: Some(start) });
         }
@@ -349,7 +349,7 @@ impl Shard {
         let Err(error) = self.check_slot_kept(slot, client.routing) else { return };
         let Some(start) = start else {
             // The client never gets the end of the reply.
-            client.leaving = true;
+            client.disconnected = true;
             return;
         };
         client.drop_reply(start);
@@ -359,16 +359,16 @@ impl Shard {
 
     /// Decides whether a block runs, now that its keys are available. The node's state may have changed since EXEC was
     /// checked.
-    fn judge(&mut self, batch: &Batch, traits: Traits, broken: bool) -> Verdict {
+    fn decide_verdict(&mut self, batch: &Batch, traits: CombinedFlags, broken: bool) -> Verdict {
         if self.gates.cluster
             && let Err(redirection) = self.check_block_slot(batch, traits)
         {
             return Verdict::Refused(redirection);
         }
-        let refused = if self.gates.guarded { self.guard(traits) } else { Ok(()) };
+        let refused = if self.gates.guarded { self.check_node_state(traits) } else { Ok(()) };
         match refused {
             Err(error) => Verdict::Refused(aborted_by(&error)),
-            Ok(()) if broken => Verdict::Broken,
+            Ok(()) if broken => Verdict::WatchFailed,
             Ok(()) => Verdict::Runs,
         }
     }
@@ -378,7 +378,7 @@ impl Shard {
         let mut writer = Writer::new(&mut client.output.ready, client.session.proto);
         match verdict {
             Verdict::Runs => writer.array(commands),
-            Verdict::Broken => writer.null_array(),
+            Verdict::WatchFailed => writer.null_array(),
             Verdict::Refused(error) => {
                 writer.error(error.message());
                 self.metrics.stats.record_error(error.message());
@@ -387,7 +387,7 @@ impl Shard {
     }
 
     /// Runs the client's block until a command needs a task or remote keys, or all have run.
-    pub(in crate::shard) fn go_on_with_block(&mut self, io: &mut ShardIo, client: &mut Client) {
+    pub(in crate::shard) fn continue_block(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(mut running) = client.block.running.take() else { return };
         while running.next < running.batch.requests.len() {
             if running.fetches && running.next >= running.fetched && self.fetch(io, client, &mut running) {
@@ -408,7 +408,7 @@ impl Shard {
         if let Some(running) = &mut client.block.running
             && std::mem::take(&mut running.is_probing)
         {
-            let verdict = self.judge(&running.batch, running.traits, false);
+            let verdict = self.decide_verdict(&running.batch, running.traits, false);
             self.end_transaction(io, step);
             return self.run_block(io, client, &verdict);
         }
@@ -419,7 +419,7 @@ impl Shard {
             client.block.running = Some(running);
         }
         self.end_transaction(io, step);
-        self.go_on_with_block(io, client);
+        self.continue_block(io, client);
     }
 
     fn run_next(&mut self, io: &mut ShardIo, client: &mut Client, running: &mut Running) {
@@ -442,8 +442,8 @@ impl Shard {
         if let Some(number) = running.transaction.filter(|_| !running.fetches) {
             self.collect_changes(number);
         }
-        if let Some(messages) = self.pubsub.take_late(client) {
-            running.later.append(&messages);
+        if let Some(messages) = self.pubsub.take_deferred(client) {
+            running.deferred_pushes.append(&messages);
         }
     }
 
@@ -452,18 +452,18 @@ impl Shard {
     fn fetch(&mut self, io: &mut ShardIo, client: &Client, running: &mut Running) -> bool {
         let mut plan = Plan::new(&self.slots, client.socket);
         running.fetched = running.next;
-        for request in running.batch.requests[running.next..].iter().take(FETCHED_TOGETHER) {
+        for request in running.batch.requests[running.next..].iter().take(COMMANDS_PER_FETCH) {
             let (command, args) = (self.commands.get(request.command), running.batch.args(request));
-            if !matches!(command.handler, Handler::Data(_)) || looks_elsewhere(command.name, &args) {
+            if !matches!(command.handler, Handler::Data(_)) || uses_pattern_keys(command.name, &args) {
                 break;
             }
             plan.command(&self.data.keyspace, command, &args, client.session.database);
             running.fetched += 1;
         }
-        let away = plan.is_away(self.id);
+        let away = plan.involves_other_shards(self.id);
         if away {
-            plan.need_no_locks();
-            self.begin(io, plan, Work::Step { socket: client.socket });
+            plan.mark_locked();
+            self.begin_transaction(io, plan, Work::Step { socket: client.socket });
         }
         away
     }
@@ -487,8 +487,8 @@ impl Shard {
         let command = self.commands.get(id);
         client.traffic.last_command = Some(id);
         match command.handler {
-            Handler::Data(_) if self.shards() > 1 && looks_elsewhere(command.name, args) => {
-                self.sort_elsewhere(client, id, args);
+            Handler::Data(_) if self.shards() > 1 && uses_pattern_keys(command.name, args) => {
+                self.sort_across_shards(client, id, args);
             }
             Handler::Data(handler) => {
                 let call = Call { visiting, ..Call::of(client, id, handler, touches) };
@@ -503,7 +503,7 @@ impl Shard {
     }
 
     fn finish_block(&mut self, io: &mut ShardIo, client: &mut Client, running: Running) {
-        let Running { batch, transaction, started, later, log, tentative, .. } = running;
+        let Running { batch, transaction, started, deferred_pushes: later, log, tentative, .. } = running;
         client.session.modes.in_block = false;
         if let Some(tentative) = tentative {
             self.revoke_if_lost(client, tentative);
@@ -516,18 +516,18 @@ impl Shard {
         let watched = std::mem::take(&mut client.block.unwatch_after);
         self.forget_watched(io, watched);
         if !later.is_empty() {
-            self.tell(client, &later);
+            self.push_message(client, &later);
         }
-        self.tell_late(client);
+        self.flush_deferred_pushes(client);
         self.record_exec(started);
-        self.clients.touch(client);
-        if !client.session.modes.applies {
+        self.clients.mark_for_flush(client);
+        if !client.session.modes.from_primary {
             client.traffic.last_command = Some(self.dispatch.exec_id);
         }
         if client.paused_by.has(PauseReason::TRANSACTION) {
             self.show_exec(io, client);
             client.output.muted = false;
-            self.release(client, PauseReason::TRANSACTION);
+            self.resume_client(client, PauseReason::TRANSACTION);
         }
     }
 
@@ -543,7 +543,7 @@ impl Shard {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
-        block.verdict = self.judge(batch, self.traits_of(&batch.requests), broken);
+        block.verdict = self.decide_verdict(batch, self.traits_of(&batch.requests), broken);
         let runs = matches!(block.verdict, Verdict::Runs);
         batch.block = Some(block);
         runs
@@ -564,11 +564,11 @@ impl Shard {
         self.with_connection(socket, |shard, connection| {
             let client = &mut connection.client;
             if !std::mem::take(&mut client.output.muted) {
-                shard.clients.ready_output(client);
+                shard.clients.ensure_output_buffer(client);
                 shard.begin_reply(client, verdict, batch.requests.len());
                 client.output.ready.append(&batch.replies);
                 client.output.overflowed |= batch.responses.iter().any(|response| response.too_large);
-                client.output.tells_of_unsaved |= batch.responses.iter().any(|response| response.tells_of_unsaved);
+                client.output.reply_needs_fsync |= batch.responses.iter().any(|response| response.reply_needs_fsync);
             }
             for (request, response) in batch.requests.iter().zip(&batch.responses) {
                 let args = batch.args(request);
@@ -581,8 +581,8 @@ impl Shard {
                 }
             }
             shard.show_exec(io, client);
-            shard.clients.touch(client);
-            shard.release(client, PauseReason::TRANSACTION);
+            shard.clients.mark_for_flush(client);
+            shard.resume_client(client, PauseReason::TRANSACTION);
         });
     }
 

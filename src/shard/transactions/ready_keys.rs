@@ -21,20 +21,20 @@ use std::collections::VecDeque;
 use hashbrown::{HashMap, HashSet};
 
 use super::cross_core::{Waiter, Work};
-use crate::commands::blocking::Seen;
+use crate::commands::blocking::ValueView;
 use crate::keyspace::{KeyHash, Kind};
-use crate::shard::limits::READERS_A_VISIT;
+use crate::shard::limits::READERS_PER_VISIT;
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, Plan, lock_key};
 use crate::transaction::locks::{Claims, Mode, Ticket};
-use crate::transaction::waiters::{Name, Turn};
+use crate::transaction::waiters::{KeyId, Turn};
 
 /// A ready key on its way to a waiter and back.
 pub struct ReadyKey {
     turn: Turn,
     /// Further waiters served in the same visit. All of them only read.
     readers: Vec<Turn>,
-    name: Name,
+    name: KeyId,
     checkout: Box<CheckOut>,
     /// Whether the key is returned unserved, to wait without its lock until a transaction has served the waiter.
     postponed: bool,
@@ -43,7 +43,7 @@ pub struct ReadyKey {
 /// A waiter's turn on its own shard, with the key available.
 pub struct Serving {
     turn: Turn,
-    name: Name,
+    name: KeyId,
     /// The borrowed key, or `None` if this shard owns it.
     offer: Option<Box<ReadyKey>>,
 }
@@ -52,12 +52,12 @@ pub struct Serving {
 #[derive(Default)]
 pub struct ReadyKeys {
     /// The lock under which each round holds its key.
-    locks: HashMap<Name, Ticket>,
+    locks: HashMap<KeyId, Ticket>,
     /// Number of rounds running under each lock.
     rounds_of: HashMap<Ticket, usize>,
     /// Rounds that can continue. A round whose waiter was served locally continues before the next begins, so that
     /// several keys filled by one block are drained one after the other, as in Redis.
-    pub(super) ready: VecDeque<Name>,
+    pub(super) ready: VecDeque<KeyId>,
     /// Ready keys that are still locked by the transaction that made them ready.
     unclaimed: Names,
     /// Keys that became ready during a client pause.
@@ -67,8 +67,8 @@ pub struct ReadyKeys {
 /// A set of keys, in the order in which they became ready.
 #[derive(Default)]
 struct Names {
-    list: Vec<Name>,
-    known: HashSet<Name>,
+    list: Vec<KeyId>,
+    known: HashSet<KeyId>,
 }
 
 impl Names {
@@ -76,14 +76,14 @@ impl Names {
         self.list.is_empty()
     }
 
-    fn add(&mut self, name: Name) {
+    fn add(&mut self, name: KeyId) {
         if self.known.insert(name) {
             self.list.push(name);
         }
     }
 
     /// Removes and returns all keys.
-    fn take(&mut self) -> Vec<Name> {
+    fn take(&mut self) -> Vec<KeyId> {
         std::mem::take(self).list
     }
 }
@@ -96,19 +96,19 @@ impl ReadyKeys {
     }
 
     /// Returns whether no key is reserved and no round is ready to continue without its lock.
-    pub fn are_still(&self) -> bool {
+    pub fn is_fully_idle(&self) -> bool {
         self.is_idle() && self.ready.is_empty()
     }
 }
 
-fn claims(name: Name) -> Claims {
+fn claims(name: KeyId) -> Claims {
     Claims::one(lock_key(name.key_hash()), Mode::Exclusive)
 }
 
 impl Shard {
     /// Reserves a changed key for its waiters, if the change made it ready.
     pub(in crate::shard) fn key_changed(&mut self, db: usize, hash: KeyHash) {
-        let name = Name::new(db, hash);
+        let name = KeyId::new(db, hash);
         if !self.is_ready(name) {
             return;
         }
@@ -128,7 +128,7 @@ impl Shard {
     }
 
     /// Queues for a key's lock, to check then whether the key is ready.
-    fn queue_round(&mut self, name: Name) {
+    fn queue_round(&mut self, name: KeyId) {
         self.acquire(&claims(name), Waiter::Round(name));
     }
 
@@ -140,19 +140,19 @@ impl Shard {
     }
 
     /// Returns the type of an awaited key's value.
-    fn kind_of(&self, name: Name) -> Option<Kind> {
+    fn kind_of(&self, name: KeyId) -> Option<Kind> {
         self.data
             .keyspace
             .peek(name.db, name.key_hash(), self.transactions.waiters.key(name)?, self.now_ms)
             .map(|(kind, _)| kind)
     }
 
-    pub(super) fn is_ready(&self, name: Name) -> bool {
+    pub(super) fn is_ready(&self, name: KeyId) -> bool {
         let kind = self.kind_of(name);
         self.transactions.waiters.is_wanted(name, kind)
     }
 
-    fn begin_round(&mut self, name: Name, ticket: Ticket) {
+    fn begin_round(&mut self, name: KeyId, ticket: Ticket) {
         if self.transactions.waiters.begin_round(name) {
             self.transactions.ready_keys.locks.insert(name, ticket);
             *self.transactions.ready_keys.rounds_of.entry(ticket).or_default() += 1;
@@ -174,7 +174,7 @@ impl Shard {
     }
 
     /// Begins a round for a locked key if it is ready. During a pause, parks the key instead.
-    fn offer_round(&mut self, name: Name, ticket: Ticket) {
+    fn offer_round(&mut self, name: KeyId, ticket: Ticket) {
         if !self.is_ready(name) {
             return;
         }
@@ -193,7 +193,7 @@ impl Shard {
     }
 
     /// Begins a round for a key whose lock was granted, or releases the lock if there is nothing to serve.
-    pub(super) fn start_round(&mut self, name: Name, ticket: Ticket) {
+    pub(super) fn start_round(&mut self, name: KeyId, ticket: Ticket) {
         self.offer_round(name, ticket);
         if !self.transactions.ready_keys.rounds_of.contains_key(&ticket) {
             self.release_lock(ticket);
@@ -201,10 +201,10 @@ impl Shard {
     }
 
     /// Continues a round: serves the next waiter locally, offers it the key, or ends the round.
-    pub(super) fn go_on_with_round(&mut self, io: &mut ShardIo, name: Name) {
+    pub(super) fn continue_round(&mut self, io: &mut ShardIo, name: KeyId) {
         if self.is_paused() {
             self.transactions.ready_keys.parked.add(name);
-            self.transactions.waiters.break_off(name);
+            self.transactions.waiters.abort_round(name);
             return self.end_round(name);
         }
         let value = self
@@ -212,20 +212,20 @@ impl Shard {
             .waiters
             .key(name)
             .and_then(|key| self.data.keyspace.peek(name.db, name.key_hash(), key, self.now_ms));
-        let (kind, value) = value.map_or((None, Seen::Other), |(kind, value)| (Some(kind), Seen::of(value)));
+        let (kind, value) = value.map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value)));
         let Some(turn) = self.transactions.waiters.next_turn(name, kind, &value) else { return self.end_round(name) };
-        if turn.waiter.core == self.id {
+        if turn.waiter.shard == self.id {
             return self.take_turn(io, Serving { turn, name, offer: None });
         }
-        let readers = self.transactions.waiters.fellow_readers(name, turn, &value, READERS_A_VISIT);
+        let readers = self.transactions.waiters.batched_readers(name, turn, &value, READERS_PER_VISIT);
         let Some(key) = self.transactions.waiters.key(name) else { return self.end_round(name) };
-        let mut checkout = Box::new(CheckOut::of_one(turn.waiter.socket, name.db, name.key_hash(), key));
+        let mut checkout = Box::new(CheckOut::for_key(turn.waiter.socket, name.db, name.key_hash(), key));
         self.lend(io, &mut checkout);
         let offer = ReadyKey { turn, readers, name, checkout, postponed: false };
-        io.post(turn.waiter.core, Message::ReadyKey(Box::new(offer)));
+        io.post(turn.waiter.shard, Message::ReadyKey(Box::new(offer)));
     }
 
-    fn end_round(&mut self, name: Name) {
+    fn end_round(&mut self, name: KeyId) {
         let Some(ticket) = self.transactions.ready_keys.locks.remove(&name) else { return };
         if let Some(rounds) = self.transactions.ready_keys.rounds_of.get_mut(&ticket) {
             *rounds -= 1;
@@ -247,10 +247,10 @@ impl Shard {
 
     /// Runs the waiter's command, after borrowing its second key if it needs one.
     fn take_turn(&mut self, io: &mut ShardIo, serving: Serving) {
-        let Some((second, key)) = self.wanted_beside(serving.turn) else { return self.serve_turn(io, serving, None) };
+        let Some((second, key)) = self.second_key_of(serving.turn) else { return self.serve_turn(io, serving, None) };
         let socket = serving.turn.waiter.socket;
-        let checkout = Box::new(CheckOut::of_one(socket, second.db, second.key_hash(), &key));
-        self.notify(io, self.slots.core_of(second.slot), Notice::SecondKeyWanted(serving, checkout));
+        let checkout = Box::new(CheckOut::for_key(socket, second.db, second.key_hash(), &key));
+        self.notify(io, self.slots.shard_of(second.slot), Notice::SecondKeyWanted(serving, checkout));
     }
 
     /// On the owner of the second key: locks and lends it, or refuses.
@@ -306,7 +306,7 @@ impl Shard {
             self.invalidate_borrowed(Some((here, serving.turn.waiter.socket)));
             visitors.iter_mut().for_each(|checkout| self.caching.return_readers(checkout));
             let borrowed = self.data.borrowed();
-            visitors.iter_mut().for_each(|checkout| checkout.leave(borrowed));
+            visitors.iter_mut().for_each(|checkout| checkout.reclaim_entries(borrowed));
             let changes = borrowed.changes.take();
             visitors.iter_mut().for_each(|checkout| checkout.take_changes(&changes));
             self.data.absorb_borrowed_stats();
@@ -322,7 +322,7 @@ impl Shard {
     /// Returns the key to its owner, where the round continues.
     fn give_back(&mut self, io: &mut ShardIo, serving: Serving) {
         match serving.offer {
-            Some(offer) => io.post(self.slots.core_of(serving.name.slot), Message::ReadyKeyBack(offer)),
+            Some(offer) => io.post(self.slots.shard_of(serving.name.slot), Message::ReadyKeyBack(offer)),
             None => self.transactions.ready_keys.ready.push_front(serving.name),
         }
     }
@@ -334,16 +334,16 @@ impl Shard {
         match offer {
             Some(mut offer) => {
                 offer.postponed = true;
-                io.post(self.slots.core_of(name.slot), Message::ReadyKeyBack(offer));
+                io.post(self.slots.shard_of(name.slot), Message::ReadyKeyBack(offer));
             }
             None => self.end_round(name),
         }
-        self.begin(io, plan, Work::Serve { turn, name });
+        self.begin_transaction(io, plan, Work::Serve { turn, name });
     }
 
     /// On the owner: resumes a round after a postponed turn, whose transaction still holds the key's lock.
-    pub(super) fn resume_round(&mut self, name: Name) {
-        self.transactions.waiters.break_off(name);
+    pub(super) fn resume_round(&mut self, name: KeyId) {
+        self.transactions.waiters.abort_round(name);
         self.key_changed(name.db, name.key_hash());
     }
 

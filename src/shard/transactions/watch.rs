@@ -31,7 +31,7 @@ impl Shard {
             return self.start_call(client, id, args, move |call| watch_in_open_slot(call, id, new));
         }
         let slots = &self.slots;
-        let here = |watched: &Watched| slots.core_of(watched.hash.slot) == self.id;
+        let here = |watched: &Watched| slots.shard_of(watched.hash.slot) == self.id;
         if !self.gates.locks && new.iter().all(here) {
             self.watch_here(io, &mut new);
             new.into_iter().for_each(|watched| client.block.watched.insert(watched));
@@ -55,7 +55,7 @@ impl Shard {
         if watched.is_empty() {
             return;
         }
-        if self.slot_moves.postpones() {
+        if self.slot_moves.postpones_notices() {
             return self.slot_moves.unwatched.extend(watched);
         }
         let parts = by_shard(watched, &self.slots);
@@ -100,7 +100,7 @@ impl Shard {
 
     /// Marks the watched keys of a database that is being flushed or swapped as modified, if they exist before or
     /// after.
-    pub(in crate::shard) fn database_changes(&mut self, db: usize, other: Option<usize>) {
+    pub(in crate::shard) fn touch_watched_keys(&mut self, db: usize, other: Option<usize>) {
         for hash in self.transactions.watches.in_database(db) {
             let there = |db: usize| self.data.keyspace.has_hash(db, hash);
             if there(db) || other.is_some_and(there) {
@@ -119,8 +119,8 @@ impl Shard {
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        self.database_changes(a, Some(b));
-        self.database_changes(b, Some(a));
+        self.touch_watched_keys(a, Some(b));
+        self.touch_watched_keys(b, Some(a));
         self.data.keyspace.swap_db(a, b);
         self.data.own_expiries.move_databases(|db| match db {
             _ if db == a => Some(b),
@@ -133,9 +133,9 @@ impl Shard {
 }
 
 fn by_shard(watched: Vec<Watched>, slots: &SlotMap) -> Vec<Vec<Watched>> {
-    let mut parts: Vec<Vec<Watched>> = (0..slots.cores()).map(|_| Vec::new()).collect();
+    let mut parts: Vec<Vec<Watched>> = (0..slots.shard_count()).map(|_| Vec::new()).collect();
     for watched in watched {
-        parts[slots.core_of(watched.hash.slot)].push(watched);
+        parts[slots.shard_of(watched.hash.slot)].push(watched);
     }
     parts
 }
@@ -146,7 +146,7 @@ async fn watch_in_open_slot(call: Rc<Call>, id: CommandId, new: Vec<Watched>) ->
     call.here(|shard, _| {
         args.iter_from(1).for_each(|key| claims.add(lock_key(shard.data.keyspace.hasher().hash(key)), Mode::Shared));
     });
-    call.on_locked(call.slots().core_of_key(args.get(1)), claims, |shard, _| check(shard)).await??;
+    call.on_locked(call.slots().shard_of_key(args.get(1)), claims, |shard, _| check(shard)).await??;
     watch_everywhere(call, new).await
 }
 

@@ -2,21 +2,21 @@
 //!
 //! Calls are generated from each command's syntax. Option names are also used as keys, values, members and group names.
 //! All keys belong to another shard, so a key that the handler accesses without fetching it is detected by
-//! [`Keyspace::has_strays`].
+//! [`Keyspace::take_had_strays`].
 
 use super::*;
 use crate::commands::lookup::{CommandId, Commands};
-use crate::commands::sort::looks_elsewhere;
+use crate::commands::sort::uses_pattern_keys;
 use crate::commands::syntax::{self, Argument, Kind, Repeat};
 use crate::commands::{Ctx, Group, Handler};
-use crate::keyspace::{Dice, Policy};
+use crate::keyspace::{Rng, Policy};
 use crate::resp::{Out, OwnedArgs, Proto, Writer};
 use crate::slots;
 use crate::types::Encodings;
 
 const CALLS: usize = 200;
 /// The number of calls after which the keys are refilled.
-const CALLS_A_FILL: usize = 50;
+const CALLS_PER_FILL: usize = 50;
 const DATABASES: usize = 3;
 const NOW_MS: u64 = 1_700_000_000_000;
 const MAX_BULK_BYTES: u64 = 1 << 20;
@@ -25,22 +25,22 @@ const MAX_BULK_BYTES: u64 = 1 << 20;
 const OWN_SLOT: u16 = slots::SLOTS - 1;
 
 /// Generates calls of a command from its syntax.
-struct Maker<'c> {
+struct CallGenerator<'c> {
     words: &'c [String],
-    dice: &'c mut Dice,
+    rng: &'c mut Rng,
     call: Vec<String>,
     /// The position at which to insert the number of keys that follow.
     numkeys: Option<usize>,
 }
 
-impl Maker<'_> {
+impl CallGenerator<'_> {
     fn word(&mut self) -> String {
-        let word = &self.words[self.dice.below(self.words.len())];
-        if self.dice.below(2) == 0 { word.clone() } else { word.to_ascii_uppercase() }
+        let word = &self.words[self.rng.below(self.words.len())];
+        if self.rng.below(2) == 0 { word.clone() } else { word.to_ascii_uppercase() }
     }
 
     fn one_of(&mut self, values: &[&str]) -> String {
-        values[self.dice.below(values.len())].to_owned()
+        values[self.rng.below(values.len())].to_owned()
     }
 
     fn sequence(&mut self, arguments: &[Argument]) {
@@ -48,14 +48,14 @@ impl Maker<'_> {
     }
 
     fn argument(&mut self, argument: &Argument) {
-        if argument.optional && self.dice.below(2) == 0 {
+        if argument.optional && self.rng.below(2) == 0 {
             return;
         }
-        let times = if argument.repeat == Repeat::Once { 1 } else { 1 + self.dice.below(2) };
+        let times = if argument.repeat == Repeat::Once { 1 } else { 1 + self.rng.below(2) };
         if argument.kind == Kind::Key
             && let Some(at) = self.numkeys.take()
         {
-            let wrong = usize::from(self.dice.below(8) == 0);
+            let wrong = usize::from(self.rng.below(8) == 0);
             self.call[at] = (times + wrong).to_string();
         }
         for time in 0..times {
@@ -72,7 +72,7 @@ impl Maker<'_> {
         let value = match (argument.kind, &*argument.name) {
             (Kind::PureToken, _) => return,
             (Kind::OneOf, _) => {
-                let chosen = self.dice.below(argument.arguments.len());
+                let chosen = self.rng.below(argument.arguments.len());
                 return self.argument(&argument.arguments[chosen]);
             }
             (Kind::Block, _) => return self.sequence(&argument.arguments),
@@ -88,7 +88,7 @@ impl Maker<'_> {
             (Kind::UnixTime, _) => "4000000000".to_owned(),
             (Kind::Integer | Kind::Double, "milliseconds" | "seconds") => "1000".to_owned(),
             (Kind::Integer | Kind::Double, _) => self.one_of(&["0", "1", "2"]),
-            (Kind::String | Kind::Pattern, _) => match self.dice.below(4) {
+            (Kind::String | Kind::Pattern, _) => match self.rng.below(4) {
                 0 => self.one_of(&["0", "1", "*"]),
                 _ => self.word(),
             },
@@ -105,7 +105,7 @@ fn words_of(arguments: &[Argument], words: &mut Vec<String>) {
     }
 }
 
-struct Cores {
+struct Shards {
     commands: Commands,
     here: Keyspace,
     borrowed: Keyspace,
@@ -114,13 +114,13 @@ struct Cores {
     encodings: Encodings,
 }
 
-impl Cores {
-    fn new() -> Cores {
+impl Shards {
+    fn new() -> Shards {
         let here = Keyspace::new(OWN_SLOT..OWN_SLOT + 1, DATABASES, 7);
         let borrowed = here.new_for_borrowed();
         let owner = Keyspace::new(0..slots::SLOTS, DATABASES, 7);
         let (policy, encodings) = (Policy::default(), Encodings::default());
-        Cores { commands: Commands::new(), here, borrowed, owner, policy, encodings }
+        Shards { commands: Commands::new(), here, borrowed, owner, policy, encodings }
     }
 
     /// Runs a command on the shard that owns all keys. It may fail, because some words occur twice.
@@ -135,14 +135,14 @@ impl Cores {
     }
 
     /// Fills most of the keys named by `words` with values of the group's type, using the same words as members.
-    fn fill(&mut self, group: Group, words: &[String], dice: &mut Dice) {
+    fn fill(&mut self, group: Group, words: &[String], rng: &mut Rng) {
         drop(self.owner.flush_all());
         for key in words.iter().flat_map(|word| [word.clone(), word.to_ascii_uppercase()]) {
             let kinds = [Group::String, Group::List, Group::Set, Group::SortedSet, Group::Hash, Group::Stream];
-            let kind = if group == Group::Generic { kinds[dice.below(kinds.len())] } else { group };
-            let large = "x".repeat(if dice.below(2) == 0 { 100 } else { 1 });
+            let kind = if group == Group::Generic { kinds[rng.below(kinds.len())] } else { group };
+            let large = "x".repeat(if rng.below(2) == 0 { 100 } else { 1 });
             let key = key.as_str();
-            match (dice.below(8), kind) {
+            match (rng.below(8), kind) {
                 (0, _) => {}
                 (_, Group::List) => self.prepare(&["rpush", key, "0", "1", &large, &words[0]]),
                 (_, Group::Set) => self.prepare(&["sadd", key, "0", "1", &large, &words[0]]),
@@ -172,7 +172,7 @@ impl Cores {
         let args = owned.args();
         let command = self.commands.get(id);
         let Handler::Data(handler) = command.handler else { return false };
-        if !command.takes(args.len()) || looks_elsewhere(command.name, &args) {
+        if !command.accepts_arg_count(args.len()) || uses_pattern_keys(command.name, &args) {
             return false;
         }
         let mut checkout = CheckOut::new(SocketId { index: 0, generation: 0 });
@@ -188,10 +188,10 @@ impl Cores {
         let mut ctx = Ctx::new(view, Writer::new(&mut out, Proto::Resp2), MAX_BULK_BYTES, &self.encodings);
         let outcome = handler(&mut ctx, &args);
         assert!(
-            !self.here.has_strays(),
+            !self.here.take_had_strays(),
             "{words:?} touches a key that it does not claim, or changes one that it reads"
         );
-        checkout.leave(&mut self.borrowed);
+        checkout.reclaim_entries(&mut self.borrowed);
         checkout.put_back(&mut self.owner);
         assert!((0..DATABASES).all(|db| self.borrowed.is_empty(db) && self.here.is_empty(db)), "{words:?}");
         outcome.is_ok()
@@ -202,8 +202,8 @@ impl Cores {
 fn commands_touch_the_keys_they_claim() {
     // The generator cannot produce a RESTORE payload or the special key contents that these commands need.
     const NEVER_SUCCEED: &[&str] = &["restore", "restore-asking", "pfdebug"];
-    let mut shards = Cores::new();
-    let dice = &mut Dice::new(1);
+    let mut shards = Shards::new();
+    let rng = &mut Rng::new(1);
     for id in (0..shards.commands.count()).map(|id| CommandId(id as u16)) {
         let command = shards.commands.get(id);
         if command.keys.is_empty() || !matches!(command.handler, Handler::Data(_)) {
@@ -215,11 +215,11 @@ fn commands_touch_the_keys_they_claim() {
         words_of(&arguments, &mut words);
         let mut succeeded = 0;
         for number in 0..CALLS {
-            if number % CALLS_A_FILL == 0 {
-                shards.fill(command.group, &words, dice);
+            if number % CALLS_PER_FILL == 0 {
+                shards.fill(command.group, &words, rng);
             }
             let call = name.split('|').map(str::to_owned).collect();
-            let mut maker = Maker { words: &words, dice, call, numkeys: None };
+            let mut maker = CallGenerator { words: &words, rng, call, numkeys: None };
             maker.sequence(&arguments);
             let call = maker.call;
             succeeded += usize::from(shards.run(id, &call));
@@ -229,7 +229,7 @@ fn commands_touch_the_keys_they_claim() {
 }
 
 #[test]
-fn who_changes_a_key_has_its_sources_for_itself() {
+fn a_write_locks_its_source_keys_exclusively() {
     let commands = Commands::new();
     let changes = |line: &str| {
         let args: OwnedArgs = line.split(' ').collect();

@@ -39,7 +39,7 @@ fn granted_at_the_first_attempt() {
 }
 
 #[test]
-fn after_a_refusal_in_order() {
+fn after_a_refusal_shards_are_awaited_in_order() {
     let (mut driven, _) = start(&[0, 1, 2, 3]);
     assert_eq!(driven.answer(1, Refused), []);
     assert_eq!(driven.answer(3, Granted), []);
@@ -52,7 +52,7 @@ fn after_a_refusal_in_order() {
 }
 
 #[test]
-fn one_core_is_waited_for_at_once() {
+fn a_single_shard_is_awaited_without_trying() {
     let (mut driven, actions) = start(&[5]);
     assert_eq!(actions, [Wait(5)]);
     assert_eq!(driven.answer(5, Granted), [Run]);
@@ -67,7 +67,7 @@ fn without_keys_it_runs_at_once() {
 }
 
 #[test]
-fn a_client_that_goes_while_all_are_asked() {
+fn abort_while_trying_all_shards() {
     let (mut driven, _) = start(&[0, 1, 2]);
     assert_eq!(driven.answer(1, Granted), []);
     driven.0.abort();
@@ -76,7 +76,7 @@ fn a_client_that_goes_while_all_are_asked() {
 }
 
 #[test]
-fn a_client_that_goes_while_one_is_waited_for() {
+fn abort_while_waiting_for_a_shard() {
     let (mut driven, _) = start(&[0, 1, 2]);
     driven.answer(0, Granted);
     driven.answer(1, Refused);
@@ -96,7 +96,7 @@ fn handlers_that_run_are_not_interrupted() {
 
 #[test]
 #[should_panic(expected = "without being asked")]
-fn nobody_answers_twice() {
+fn a_duplicate_answer_panics() {
     let (mut driven, _) = start(&[0, 1]);
     driven.answer(0, Granted);
     driven.answer(0, Granted);
@@ -118,7 +118,7 @@ proptest! {
     /// For any refusals and any abort time: no shard is held twice, no wait is for a shard below one that is held, and
     /// nothing is held or outstanding at the end.
     #[test]
-    fn holds_and_returns(
+    fn every_grant_is_returned(
         shards in proptest::collection::btree_set(0usize..100, 0..8),
         order in any::<Vec<prop::sample::Index>>(),
         refused in any::<u128>(),

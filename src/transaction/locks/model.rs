@@ -4,10 +4,10 @@
 use super::{Claims, Mode, Ticket};
 
 pub struct Model {
-    requests: Vec<Known>,
+    requests: Vec<ModelRequest>,
 }
 
-struct Known {
+struct ModelRequest {
     ticket: Ticket,
     claims: Claims,
     granted: bool,
@@ -43,7 +43,7 @@ impl Model {
     pub fn enter(&mut self, ticket: Ticket, claims: &Claims) -> bool {
         assert!(self.requests.iter().all(|known| known.ticket != ticket), "each ticket names one request");
         let granted = !self.would_wait(claims);
-        self.requests.push(Known { ticket, claims: claims.clone(), granted });
+        self.requests.push(ModelRequest { ticket, claims: claims.clone(), granted });
         granted
     }
 

@@ -95,7 +95,7 @@ fn databases_have_keys_of_their_own() {
 }
 
 #[test]
-fn trying_takes_all_or_nothing_and_overtakes_nobody() {
+fn try_acquire_takes_all_or_nothing_and_never_overtakes() {
     let mut table = LockTable::new();
     let held = table.try_acquire(&reads(&[1])).unwrap();
     assert_eq!(table.try_acquire(&writes(&[2, 1])), None);
@@ -110,7 +110,7 @@ fn trying_takes_all_or_nothing_and_overtakes_nobody() {
 }
 
 #[test]
-fn the_whole_shard_in_turn_with_its_keys() {
+fn whole_shard_and_key_locks_are_granted_in_order() {
     let mut table = LockTable::new();
     let writer = now(table.acquire(&writes(&[1]), 0));
     let reader = now(table.acquire(&reads(&[2]), 1));
@@ -141,7 +141,7 @@ fn the_whole_shard_read_with_one_key_written() {
 }
 
 #[test]
-fn who_gives_up_lets_those_behind_it_go() {
+fn cancelling_grants_later_waiters() {
     let mut table = LockTable::new();
     let reader = now(table.acquire(&reads(&[1]), 0));
     let writer = later(table.acquire(&writes(&[1, 2]), 1));
@@ -165,14 +165,14 @@ fn a_lock_is_not_released_twice() {
 }
 
 #[test]
-fn the_memory_of_large_requests_goes() {
+fn the_memory_of_large_requests_is_freed() {
     let mut table = LockTable::new();
     let many: Vec<u64> = (0..100_000).collect();
     let ticket = now(table.acquire(&writes(&many), 0));
     let waiters: Vec<Ticket> = (0..5000).map(|n| later(table.acquire(&reads(&[n]), n as u32))).collect();
     assert_eq!(release(&mut table, ticket).len(), waiters.len());
     waiters.into_iter().for_each(|ticket| drop(release(&mut table, ticket)));
-    assert!(table.keys.capacity() < 10 * KEPT && table.requests.capacity() < 10 * KEPT);
+    assert!(table.keys.capacity() < 10 * RETAINED_CAPACITY && table.requests.capacity() < 10 * RETAINED_CAPACITY);
     now(table.acquire(&reads(&[1]), 0));
 }
 
@@ -285,7 +285,7 @@ impl Run {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
     #[test]
-    fn as_the_model(steps in proptest::collection::vec(any_step(), 0..80)) {
+    fn matches_the_model(steps in proptest::collection::vec(any_step(), 0..80)) {
         let table = LockTable::new();
         let mut run = Run { table, model: Model::new(), holding: Vec::new(), waiting: Vec::new(), next: 0 };
         for step in steps {

@@ -1,14 +1,14 @@
 use super::*;
 use proptest::prelude::*;
 
-const WANT: Want = Want { kind: Kind::String, wakes_when_gone: false, news: News::Anything };
+const WANT: WaitCondition = WaitCondition { kind: Kind::String, wakes_when_gone: false, news: WakeCondition::Anything };
 
-fn name(n: u64) -> Name {
-    Name { db: 0, slot: 1, hash: n }
+fn name(n: u64) -> KeyId {
+    KeyId { db: 0, slot: 1, hash: n }
 }
 
 fn waiter(n: u64) -> Waiter {
-    Waiter { core: (n % 3) as usize, socket: SocketId { index: n as u32, generation: 0 }, serial: n }
+    Waiter { shard: (n % 3) as usize, socket: SocketId { index: n as u32, generation: 0 }, serial: n }
 }
 
 fn wait(table: &mut WaiterTable, waiter_id: u64, keys: &[u64]) {
@@ -18,11 +18,11 @@ fn wait(table: &mut WaiterTable, waiter_id: u64, keys: &[u64]) {
 }
 
 fn next(table: &mut WaiterTable, key: u64) -> Option<u64> {
-    table.next_turn(name(key), Some(Kind::String), &Seen::Other).map(|turn| turn.waiter.serial)
+    table.next_turn(name(key), Some(Kind::String), &ValueView::Other).map(|turn| turn.waiter.serial)
 }
 
 #[test]
-fn turns_in_order_of_arrival_and_once_a_round() {
+fn turns_follow_arrival_order_once_per_round() {
     let mut table = WaiterTable::default();
     (1..4).for_each(|waiter_id| wait(&mut table, waiter_id, &[7]));
     assert!(table.is_wanted(name(7), Some(Kind::String)) && !table.is_wanted(name(8), Some(Kind::String)));
@@ -46,12 +46,12 @@ fn a_round_ends_when_the_value_is_gone() {
     table.begin_round(name(7));
     assert_eq!(next(&mut table, 7), Some(1));
     table.leave(waiter(1));
-    assert_eq!(table.next_turn(name(7), None, &Seen::Other), None);
+    assert_eq!(table.next_turn(name(7), None, &ValueView::Other), None);
     assert!(table.is_wanted(name(7), Some(Kind::String)), "the second still waits");
 }
 
 #[test]
-fn who_leaves_is_in_no_queue() {
+fn leaving_removes_a_waiter_from_all_queues() {
     let mut table = WaiterTable::default();
     wait(&mut table, 1, &[7, 8, 7]);
     wait(&mut table, 2, &[8]);
@@ -59,7 +59,7 @@ fn who_leaves_is_in_no_queue() {
     assert_eq!(table.key(name(7)), Some(&7u64.to_be_bytes()[..]));
     table.begin_round(name(7));
     assert_eq!(
-        table.next_turn(name(7), Some(Kind::String), &Seen::Other),
+        table.next_turn(name(7), Some(Kind::String), &ValueView::Other),
         Some(Turn { waiter: waiter(1), argument: 0 })
     );
     table.leave(waiter(1));
@@ -72,11 +72,11 @@ fn who_leaves_is_in_no_queue() {
     assert_eq!(next(&mut table, 8), Some(2));
     table.leave(waiter(2));
     assert_eq!(next(&mut table, 8), None);
-    assert!(table.is_empty() && table.places.is_empty());
+    assert!(table.is_empty() && table.positions.is_empty());
 }
 
 #[test]
-fn some_are_served_when_the_key_is_gone() {
+fn some_waiters_are_served_when_the_key_is_deleted() {
     let mut table = WaiterTable::default();
     wait(&mut table, 1, &[7]);
     for key in [7u64, 8] {
@@ -85,14 +85,14 @@ fn some_are_served_when_the_key_is_gone() {
             name(7),
             &7u64.to_be_bytes(),
             turn,
-            Want { kind: Kind::Stream, wakes_when_gone: key == 8, news: News::Anything },
+            WaitCondition { kind: Kind::Stream, wakes_when_gone: key == 8, news: WakeCondition::Anything },
         );
     }
     assert!(table.is_wanted(name(7), None) && table.is_wanted(name(7), Some(Kind::Hash)));
     for gone in [None, Some(Kind::Hash)] {
         assert!(table.begin_round(name(7)));
-        assert_eq!(table.next_turn(name(7), gone, &Seen::Other).map(|turn| turn.waiter.serial), Some(8));
-        assert_eq!(table.next_turn(name(7), gone, &Seen::Other), None, "it has had its turn");
+        assert_eq!(table.next_turn(name(7), gone, &ValueView::Other).map(|turn| turn.waiter.serial), Some(8));
+        assert_eq!(table.next_turn(name(7), gone, &ValueView::Other), None, "it has had its turn");
     }
     table.leave(waiter(8));
     assert!(!table.is_wanted(name(7), None) && !table.is_wanted(name(7), Some(Kind::Hash)));
@@ -100,16 +100,16 @@ fn some_are_served_when_the_key_is_gone() {
 }
 
 #[test]
-fn a_round_that_is_broken_off_begins_anew() {
+fn an_aborted_round_restarts_from_the_first_waiter() {
     let mut table = WaiterTable::default();
     (1..3).for_each(|waiter_id| wait(&mut table, waiter_id, &[7]));
     table.begin_round(name(7));
     assert_eq!(next(&mut table, 7), Some(1));
-    table.break_off(name(7));
+    table.abort_round(name(7));
     assert!(table.begin_round(name(7)));
     assert_eq!(next(&mut table, 7), Some(1), "at the one it was broken off at");
     (1..3).for_each(|waiter_id| table.leave(waiter(waiter_id)));
-    table.break_off(name(7));
+    table.abort_round(name(7));
     assert!(table.is_empty());
 }
 
@@ -139,7 +139,7 @@ struct Model {
 
 proptest! {
     #[test]
-    fn as_the_model(steps in proptest::collection::vec(any_step(), 0..100)) {
+    fn matches_the_model(steps in proptest::collection::vec(any_step(), 0..100)) {
         let (mut table, mut model) = (WaiterTable::default(), Model::default());
         for step in steps {
             match step {
@@ -169,7 +169,7 @@ proptest! {
                 }
                 Step::Next(key, there) => {
                     let kind = there.then_some(Kind::String);
-                    let turn = table.next_turn(name(key), kind, &Seen::Other).map(|turn| turn.waiter.serial);
+                    let turn = table.next_turn(name(key), kind, &ValueView::Other).map(|turn| turn.waiter.serial);
                     let tried = &mut model.tried[key as usize];
                     let expected = tried.as_ref().filter(|_| there).and_then(|tried| {
                         model.waiting[key as usize].iter().copied().find(|waiter_id| !tried.contains(waiter_id))

@@ -62,7 +62,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the number of position bits resolved by this level and those above it.
     #[inline]
-    pub fn reach(&self) -> u8 {
+    pub fn resolved_bits(&self) -> u8 {
         self.used + self.bits
     }
 
@@ -150,14 +150,14 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the first slot in the upper half of the range of the given depth that contains `position`.
     fn upper_half(&self, position: u64, depth: u8) -> usize {
-        let width = 1usize << (self.reach() - depth);
+        let width = 1usize << (self.resolved_bits() - depth);
         (self.index(position) & !(width - 1)) + width / 2
     }
 
     /// Assigns the upper half of the range of the child at `position` to `upper`. `depth` is the child's depth before
     /// the split.
     pub fn split(&mut self, position: u64, depth: u8, upper: T) {
-        if self.reach() == depth {
+        if self.resolved_bits() == depth {
             self.double();
         }
         let slot = self.upper_half(position, depth);
@@ -191,7 +191,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Splits off the upper half of the slots as a new directory, making both one bit deeper. Requires at least two
     /// slots.
-    pub fn cut(&mut self) -> Self {
+    pub fn split_off_upper(&mut self) -> Self {
         let slots = self.slots.split_off(self.slots.len() / 2);
         self.slots.shrink_to_fit();
         self.used += 1;

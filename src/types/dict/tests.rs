@@ -34,7 +34,7 @@ impl Element for Placed {
     }
 }
 
-fn dice(mut state: u64) -> impl FnMut() -> u64 {
+fn rng(mut state: u64) -> impl FnMut() -> u64 {
     move || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (state ^ state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -62,8 +62,8 @@ fn check<E: Element>(dict: &Dict<E>) {
     let mut bytes = 0;
     for node in dict.nodes.iter() {
         for segment in node.segments.iter() {
-            assert!(segment.len() <= crate::types::extendible::MAX_SEGMENT_LEN || segment.depth() == MOST_DEPTH);
-            assert!(segment.depth() >= node.depth() && segment.depth() <= MOST_DEPTH);
+            assert!(segment.len() <= crate::types::extendible::MAX_SEGMENT_LEN || segment.depth() == MAX_DEPTH);
+            assert!(segment.depth() >= node.depth() && segment.depth() <= MAX_DEPTH);
             segments += 1;
             elements += segment.len();
             for element in segment.elements() {
@@ -134,7 +134,7 @@ fn bad_hashes_only_cost_time() {
 }
 
 #[test]
-fn clones_part_ways() {
+fn clones_are_independent() {
     let mut dict = filled(30_000);
     let frozen = dict.clone();
     let mut other = dict.clone();
@@ -158,7 +158,7 @@ fn clones_part_ways() {
 }
 
 #[test]
-fn more_clones_than_a_block_counts() {
+fn clones_can_exceed_the_reference_count_limit() {
     let dict = filled(5);
     let mut clones: Vec<_> = (0..400).map(|_| dict.clone()).collect();
     for (n, clone) in clones.iter_mut().enumerate() {
@@ -207,7 +207,7 @@ fn random_is_fair() {
     const COUNT: usize = 3000;
     const PICKS: usize = COUNT * 400;
     let dict = filled(COUNT);
-    let mut roll = dice(1);
+    let mut roll = rng(1);
     let mut picked = HashMap::<Vec<u8>, usize>::new();
     for _ in 0..PICKS {
         let member = dict.random(&mut roll).expect("not empty");
@@ -222,7 +222,7 @@ fn random_is_fair() {
 #[test]
 fn random_takes_everything() {
     let mut dict = filled(5000);
-    let mut roll = dice(2);
+    let mut roll = rng(2);
     let mut taken = HashSet::new();
     while let Some(member) = dict.take_random(&mut roll) {
         assert!(taken.insert(member.name().to_vec()));

@@ -3,16 +3,16 @@
 //! A cursor is the leading bits of the position to resume from, so a scan is stateless and unaffected by splits and
 //! merges between calls. An element has a fixed position, and every position is passed at least once.
 
-use super::{Dict, Element, FINER_BITS, LocalDepth, MOST_DEPTH, Node, Segment};
-use crate::base::memory::Moves;
+use super::{Dict, Element, FINER_BITS, LocalDepth, MAX_DEPTH, Node, Segment};
+use crate::base::memory::DefragStats;
 
 /// Number of position bits in a cursor.
-const CURSOR_BITS: u32 = (MOST_DEPTH + FINER_BITS) as u32;
+const CURSOR_BITS: u32 = (MAX_DEPTH + FINER_BITS) as u32;
 /// Maximum segment parts that a call examines per requested element, which bounds the work on empty parts.
 const PARTS_PER_ELEMENT: usize = 10;
 /// Maximum attempts of rejection sampling before any non-empty segment is accepted. Each attempt fails with probability
 /// 1/3.
-const MOST_TRIES: usize = 64;
+const MAX_TRIES: usize = 64;
 
 impl<E: Element> Dict<E> {
     /// Iterates over all elements. Segments are in hash order, but elements within a segment are not.
@@ -55,7 +55,7 @@ impl<E: Element> Dict<E> {
 
     /// Defragments the segment at `position`. `each` relocates one element if needed and returns the bytes moved.
     /// Memory shared with clones is not moved. Returns the next position: 0 starts a pass, and a result of 0 ends it.
-    pub fn relocate(&mut self, position: u64, moves: &mut Moves, each: impl FnMut(&mut E) -> usize) -> u64 {
+    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats, each: impl FnMut(&mut E) -> usize) -> u64 {
         let mut depth = self.nodes.get(position).depth();
         if let Some(Node { segments }) = self.nodes.unshared(position) {
             depth = segments.get(position).depth();
@@ -90,7 +90,7 @@ impl<E: Element> Dict<E> {
         if self.is_empty() {
             return None;
         }
-        for _ in 0..MOST_TRIES {
+        for _ in 0..MAX_TRIES {
             let position = random();
             let segment = self.segment(position);
             let density = (segment.len() as u64) << segment.depth();

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::{Borders, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MIN_LATITUDE, MOST_STEPS, Point, Radians};
+use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MIN_LATITUDE, MAX_STEPS, Point, Radians};
 
 /// Half the earth's circumference in the Mercator projection: the radius at which one cell covers everything.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
@@ -13,7 +13,7 @@ const MERCATOR_MAX_M: f64 = 20_037_726.37;
 const NARROW_LATITUDE: f64 = 66.0;
 const NARROWER_LATITUDE: f64 = 80.0;
 /// Minimum steps for excluding neighbours. With fewer steps, different neighbours can be the same cell.
-const MIN_STEPS_TO_LEAVE_OUT: u32 = 2;
+const MIN_STEPS_TO_EXCLUDE: u32 = 2;
 /// A cell and its neighbours as (east, north) offsets, in Redis's search order, which determines the order of unsorted
 /// replies.
 const NEIGHBOURHOOD: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
@@ -51,12 +51,12 @@ impl Unit {
 
 /// The search area around a centre point. Lengths are in the caller's unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Figure {
+pub enum GeoShape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
-impl Figure {
+impl GeoShape {
     /// Returns the distance from the centre in metres if `place` is inside the shape or on its edge.
     pub fn distance_within(self, unit: Unit, centre: Point, place: Point) -> Option<f64> {
         let metres = unit.metres();
@@ -104,18 +104,18 @@ impl Figure {
 
 /// Returns the shape's bounding box in degrees. Longitudes are taken at the edge nearest the pole, where the box is
 /// widest.
-fn bounds(centre: Point, half_width_m: f64, half_height_m: f64) -> Borders {
+fn bounds(centre: Point, half_width_m: f64, half_height_m: f64) -> Bounds {
     let Point { longitude, latitude } = centre;
     let height = (half_height_m / EARTH_RADIUS_M).to_degrees_as_c();
     let widest = if latitude < 0.0 { latitude - height } else { latitude + height };
     let width = (half_width_m / EARTH_RADIUS_M / widest.to_radians_as_c().cos()).to_degrees_as_c();
-    Borders { longitude: (longitude - width, longitude + width), latitude: (latitude - height, latitude + height) }
+    Bounds { longitude: (longitude - width, longitude + width), latitude: (latitude - height, latitude + height) }
 }
 
 /// Returns the bits per coordinate at which cells are about as large as the shape.
 fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     if reach_m == 0.0 {
-        return MOST_STEPS;
+        return MAX_STEPS;
     }
     let (mut reach, mut steps) = (reach_m, 1i32);
     while reach < MERCATOR_MAX_M {
@@ -130,12 +130,12 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     if latitude.abs() > NARROWER_LATITUDE {
         steps -= 1;
     }
-    steps.clamp(1, MOST_STEPS as i32) as u32
+    steps.clamp(1, MAX_STEPS as i32) as u32
 }
 
 /// Returns whether the neighbours of `cell` extend beyond `bounds` in every direction. As in Redis, it uses the upper
 /// edges of the eastern and northern neighbours and the lower edges of the others.
-fn neighbours_reach(cell: Cell, bounds: &Borders) -> bool {
+fn neighbours_reach(cell: Cell, bounds: &Bounds) -> bool {
     let borders = |east, north| cell.neighbour(east, north).borders();
     borders(0, 1).latitude.1 >= bounds.latitude.1
         && borders(0, -1).latitude.0 <= bounds.latitude.0
@@ -153,10 +153,10 @@ pub struct Cells {
 }
 
 impl Cells {
-    fn around(cell: Cell, bounds: &Borders) -> Self {
+    fn around(cell: Cell, bounds: &Bounds) -> Self {
         let borders = cell.borders();
         let needed = |east: i32, north: i32| {
-            cell.steps < MIN_STEPS_TO_LEAVE_OUT
+            cell.steps < MIN_STEPS_TO_EXCLUDE
                 || !(north < 0 && borders.latitude.0 < bounds.latitude.0
                     || north > 0 && borders.latitude.1 > bounds.latitude.1
                     || east < 0 && borders.longitude.0 < bounds.longitude.0

@@ -22,7 +22,7 @@ fn answers_of_the_redis_documentation() {
 }
 
 #[test]
-fn places_without_a_hash() {
+fn out_of_range_points_are_rejected() {
     for (longitude, latitude) in
         [(180.1, 0.0), (-180.1, 0.0), (0.0, 85.06), (0.0, -85.06), (f64::NAN, 0.0), (0.0, f64::NAN)]
     {
@@ -50,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn a_place_is_within_its_cell(point in point(), steps in 1..=MOST_STEPS) {
+    fn a_place_is_within_its_cell(point in point(), steps in 1..=MAX_STEPS) {
         let cell = Cell::of(point, steps, (MIN_LATITUDE, MAX_LATITUDE));
         let borders = cell.borders();
         // Cell edges are rounded, so a point on an edge may lie slightly outside.
@@ -68,7 +68,7 @@ proptest! {
         let Some(place) = Point::new(centre.longitude + east * degrees, centre.latitude + north * degrees) else {
             return Ok(());
         };
-        let circle = Figure::Circle { radius: km };
+        let circle = GeoShape::Circle { radius: km };
         if circle.distance_within(Unit::Kilometres, centre, place).is_some() {
             prop_assert!(circle.cells(Unit::Kilometres, centre).any(|scores| scores.contains(&place.score())));
         }

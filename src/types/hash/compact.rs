@@ -15,7 +15,7 @@
 //! a command. [`EMPTY`] is the starting point for a new hash and is never stored. `commands/hash/draft.rs` decides when
 //! to convert to the full encoding.
 
-use super::{Prior, Ttl, is_live, kept_expiry};
+use super::{FieldState, Ttl, is_live, clamp_expiry};
 use crate::types::packed::{self, Item};
 
 /// A hash without fields.
@@ -24,7 +24,7 @@ pub const EMPTY: &[u8] = &[0];
 const EXPIRING: u8 = 1;
 const COUNT_SHIFT: u32 = 1;
 /// The largest count that the header stores. At this value, the length is found by scanning the run.
-const COUNTED: usize = 127;
+const MAX_HEADER_COUNT: usize = 127;
 const HEAD_BYTES: usize = 1;
 const EARLIEST_BYTES: usize = 8;
 const NEVER: u64 = u64::MAX;
@@ -58,13 +58,13 @@ fn run_at(bytes: &[u8]) -> usize {
 /// Returns the number of fields, including expired ones that have not been removed.
 pub fn len(bytes: &[u8]) -> usize {
     match usize::from(bytes[0] >> COUNT_SHIFT) {
-        COUNTED => fields(bytes).count(),
+        MAX_HEADER_COUNT => fields(bytes).count(),
         count => count,
     }
 }
 
 fn set_len(bytes: &mut [u8], len: usize) {
-    bytes[0] = bytes[0] & EXPIRING | (len.min(COUNTED) as u8) << COUNT_SHIFT;
+    bytes[0] = bytes[0] & EXPIRING | (len.min(MAX_HEADER_COUNT) as u8) << COUNT_SHIFT;
 }
 
 /// Returns the earliest field expiry, which is in the past if an expired field has not been removed.
@@ -135,17 +135,17 @@ impl<'a> Iterator for Fields<'a> {
 
 /// The byte offsets of a field's parts.
 #[derive(Clone, Copy)]
-struct Spot {
+struct FieldOffsets {
     start: usize,
     value: usize,
     value_end: usize,
     end: usize,
 }
 
-impl Spot {
-    fn prior(self, bytes: &[u8]) -> Prior {
+impl FieldOffsets {
+    fn field_state(self, bytes: &[u8]) -> FieldState {
         let expiry = (self.end > self.value_end).then(|| element(bytes, self.value_end).0);
-        Prior { expire_at_ms: expiry.and_then(expiry_of) }
+        FieldState { expire_at_ms: expiry.and_then(expiry_of) }
     }
 }
 
@@ -159,7 +159,7 @@ fn is_same(a: Item<'_>, b: Item<'_>) -> bool {
     }
 }
 
-fn find(bytes: &[u8], field: &[u8]) -> Option<Spot> {
+fn find(bytes: &[u8], field: &[u8]) -> Option<FieldOffsets> {
     let (wanted, expiring) = (Item::of(field), keeps_expiries(bytes));
     let mut start = run_at(bytes);
     while start < bytes.len() {
@@ -167,7 +167,7 @@ fn find(bytes: &[u8], field: &[u8]) -> Option<Spot> {
         let value_end = element(bytes, value).1;
         let end = if expiring { element(bytes, value_end).1 } else { value_end };
         if is_same(name, wanted) {
-            return Some(Spot { start, value, value_end, end });
+            return Some(FieldOffsets { start, value, value_end, end });
         }
         start = end;
     }
@@ -178,16 +178,16 @@ fn find(bytes: &[u8], field: &[u8]) -> Option<Spot> {
 #[inline]
 pub fn get<'a>(bytes: &'a [u8], field: &[u8], now_ms: u64) -> Option<Item<'a>> {
     let spot = find(bytes, field)?;
-    is_live(spot.prior(bytes).expire_at_ms, now_ms).then(|| element(bytes, spot.value).0)
+    is_live(spot.field_state(bytes).expire_at_ms, now_ms).then(|| element(bytes, spot.value).0)
 }
 
 pub fn contains(bytes: &[u8], field: &[u8], now_ms: u64) -> bool {
-    prior(bytes, field).is_some_and(|prior| prior.is_live(now_ms))
+    field_state(bytes, field).is_some_and(|prior| prior.is_live(now_ms))
 }
 
 /// Returns the field's state even if it has expired, or `None` if it is absent.
-pub fn prior(bytes: &[u8], field: &[u8]) -> Option<Prior> {
-    find(bytes, field).map(|spot| spot.prior(bytes))
+pub fn field_state(bytes: &[u8], field: &[u8]) -> Option<FieldState> {
+    find(bytes, field).map(|spot| spot.field_state(bytes))
 }
 
 /// Returns a random unexpired field. `random` is 64 random bits.
@@ -202,15 +202,15 @@ pub fn random(bytes: &[u8], random: u64, now_ms: u64) -> Option<Field<'_>> {
 
 /// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
 /// existing.
-pub fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<Prior> {
+pub fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
     let Some(spot) = find(bytes, field) else {
         push(bytes, field, value, None);
         return None;
     };
-    let prior = spot.prior(bytes);
+    let prior = spot.field_state(bytes);
     if prior.expire_at_ms.is_some() && ttl == Ttl::Drop {
         put(bytes, spot.value_end, spot.end, NO_EXPIRY);
-        lose_expiry(bytes, prior);
+        on_expiry_removed(bytes, prior);
     }
     put(bytes, spot.value, spot.value_end, Item::of(value));
     Some(prior)
@@ -218,7 +218,7 @@ pub fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<
 
 /// Appends a field that is absent. Use this for bulk loading.
 pub fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Option<u64>) {
-    let expire_at_ms = kept_expiry(expire_at_ms);
+    let expire_at_ms = clamp_expiry(expire_at_ms);
     if expire_at_ms.is_some() {
         keep_expiries(bytes);
         note_expiry(bytes, expire_at_ms);
@@ -234,26 +234,26 @@ pub fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Optio
 }
 
 /// Removes a field and returns its previous state.
-pub fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<Prior> {
+pub fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<FieldState> {
     let spot = find(bytes, field)?;
-    let (prior, len) = (spot.prior(bytes), len(bytes));
+    let (prior, len) = (spot.field_state(bytes), len(bytes));
     bytes.drain(spot.start..spot.end);
     set_len(bytes, len - 1);
-    lose_expiry(bytes, prior);
+    on_expiry_removed(bytes, prior);
     Some(prior)
 }
 
 /// Sets or clears a field's expiry. Returns its previous state, or `None` if it is absent.
-pub fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) -> Option<Prior> {
-    let expire_at_ms = kept_expiry(expire_at_ms);
-    let before = prior(bytes, field)?;
+pub fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) -> Option<FieldState> {
+    let expire_at_ms = clamp_expiry(expire_at_ms);
+    let before = field_state(bytes, field)?;
     if before.expire_at_ms == expire_at_ms {
         return Some(before);
     }
     keep_expiries(bytes);
     let spot = find(bytes, field)?;
     put(bytes, spot.value_end, spot.end, expiry_item(expire_at_ms));
-    lose_expiry(bytes, before);
+    on_expiry_removed(bytes, before);
     note_expiry(bytes, expire_at_ms);
     Some(before)
 }
@@ -327,7 +327,7 @@ fn note_expiry(bytes: &mut [u8], expire_at_ms: Option<u64>) {
 }
 
 /// Updates the earliest expiry after a field's previous expiry was removed or replaced.
-fn lose_expiry(bytes: &mut [u8], prior: Prior) {
+fn on_expiry_removed(bytes: &mut [u8], prior: FieldState) {
     if prior.expire_at_ms.is_some() && prior.expire_at_ms == earliest_expiry(bytes) {
         find_earliest(bytes);
     }

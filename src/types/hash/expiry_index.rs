@@ -23,7 +23,7 @@ const LEAF_EXPIRIES: usize = if cfg!(test) { 8 } else { 128 };
 /// Maximum children per inner node: 1.5 KiB.
 const INNER_CHILDREN: usize = if cfg!(test) { 6 } else { 64 };
 /// Initial capacity of a node.
-const FEW: usize = 4;
+const MIN_CAPACITY: usize = 4;
 
 /// The expiry time of one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,15 +102,15 @@ impl ExpiryIndex {
 
     /// Estimates the heap size. Leaves are two thirds full when expiries arrive in random order.
     pub fn heap_bytes(&self) -> usize {
-        (self.len + self.len / 2 + FEW) * size_of::<Deadline>()
+        (self.len + self.len / 2 + MIN_CAPACITY) * size_of::<Deadline>()
     }
 
     /// Frees about `budget` deadlines, and returns whether more remain. No other method may be called until it returns
     /// `false`.
     pub fn drop_some(&mut self, mut budget: usize) -> bool {
-        match shed(&mut self.root, &mut budget) {
-            Left::More => true,
-            Left::Nothing => {
+        match drop_subtree(&mut self.root, &mut budget) {
+            Remaining::More => true,
+            Remaining::Nothing => {
                 *self = Self::default();
                 false
             }
@@ -126,7 +126,7 @@ impl Node {
         }
     }
 
-    fn most(&self) -> usize {
+    fn max_len(&self) -> usize {
         match self {
             Self::Leaf(_) => LEAF_EXPIRIES,
             Self::Inner(_) => INNER_CHILDREN,
@@ -195,7 +195,7 @@ fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T, most: usize) -> Option<V
 /// Reserves room for `more` items by doubling the capacity, up to `most`.
 fn reserve<T>(items: &mut Vec<T>, more: usize, most: usize) {
     if items.capacity() < items.len() + more {
-        let room = (items.len() + more).max(items.len() * 2).max(FEW).min(most);
+        let room = (items.len() + more).max(items.len() * 2).max(MIN_CAPACITY).min(most);
         items.reserve_exact(room - items.len());
     }
 }
@@ -222,7 +222,7 @@ fn remove(node: &mut Arc<Node>, deadline: Deadline) {
 
 /// Merges an underfull child with a neighbour, if they fit.
 fn merge_around(children: &mut Vec<Child>, at: usize) {
-    let (len, most) = (children[at].node.len(), children[at].node.most());
+    let (len, most) = (children[at].node.len(), children[at].node.max_len());
     if len > most / 4 {
         return;
     }
@@ -254,27 +254,27 @@ fn merge(left: &mut Node, right: Child) {
     }
 }
 
-enum Left {
+enum Remaining {
     Nothing,
     More,
 }
 
 /// Frees a subtree from the end, within the budget. A shared inner node is copied and charged to the budget too,
 /// because its other owner may be gone by the time it is dropped.
-fn shed(node: &mut Arc<Node>, budget: &mut usize) -> Left {
+fn drop_subtree(node: &mut Arc<Node>, budget: &mut usize) -> Remaining {
     if let Node::Leaf(expiries) = &**node {
         *budget = budget.saturating_sub(expiries.len());
-        return Left::Nothing;
+        return Remaining::Nothing;
     }
     if let Node::Inner(children) = Arc::make_mut(node) {
         while let Some(last) = children.last_mut() {
-            if *budget == 0 || matches!(shed(&mut last.node, budget), Left::More) {
-                return Left::More;
+            if *budget == 0 || matches!(drop_subtree(&mut last.node, budget), Remaining::More) {
+                return Remaining::More;
             }
             children.pop();
         }
     }
-    Left::Nothing
+    Remaining::Nothing
 }
 
 #[cfg(test)]
@@ -295,7 +295,7 @@ mod tests {
 
     /// Collects the deadlines into `all`, and returns the depth of the leaves.
     fn check(node: &Node, all: &mut Vec<Deadline>) -> usize {
-        assert!(node.len() <= node.most());
+        assert!(node.len() <= node.max_len());
         match node {
             Node::Leaf(expiries) => {
                 assert!(expiries.capacity() <= LEAF_EXPIRIES);
@@ -365,7 +365,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn as_a_sorted_set(steps in prop::collection::vec(step(), 0..800), budget in 1usize..50) {
+        fn behaves_as_a_sorted_set(steps in prop::collection::vec(step(), 0..800), budget in 1usize..50) {
             let (mut expiries, mut model) = (ExpiryIndex::default(), BTreeSet::new());
             let mut forks = Vec::new();
             for step in steps {

@@ -45,15 +45,15 @@ fn step(many: u32) -> impl Strategy<Value = Step> {
     ]
 }
 
-fn prior(model: &Model, field: &[u8]) -> Option<Prior> {
-    model.get(field).map(|(_, expire_at_ms)| Prior { expire_at_ms: *expire_at_ms })
+fn prior(model: &Model, field: &[u8]) -> Option<FieldState> {
+    model.get(field).map(|(_, expire_at_ms)| FieldState { expire_at_ms: *expire_at_ms })
 }
 
 fn live<'a>(model: &'a Model, field: &[u8], now_ms: u64) -> Option<&'a [u8]> {
     model.get(field).filter(|(_, at_ms)| is_live(*at_ms, now_ms)).map(|(value, _)| &value[..])
 }
 
-fn change(model: &mut Model, step: &Step) -> Option<Prior> {
+fn change(model: &mut Model, step: &Step) -> Option<FieldState> {
     match step {
         Step::Set(field, value, keep) => {
             let before = prior(model, field);
@@ -61,7 +61,7 @@ fn change(model: &mut Model, step: &Step) -> Option<Prior> {
             model.insert(field.clone(), (value.clone(), expiry));
             before
         }
-        Step::Delete(field) => model.remove(field).map(|(_, expire_at_ms)| Prior { expire_at_ms }),
+        Step::Delete(field) => model.remove(field).map(|(_, expire_at_ms)| FieldState { expire_at_ms }),
         Step::SetExpiry(field, expiry) => {
             let before = prior(model, field)?;
             model.entry(field.clone()).and_modify(|(_, at_ms)| *at_ms = *expiry);
@@ -236,7 +236,7 @@ fn a_large_hash() {
 
 #[test]
 fn expiries_out_of_bounds() {
-    for (wanted, kept) in [(0, 1), (u64::MAX, MOST_EXPIRE_AT_MS)] {
+    for (wanted, kept) in [(0, 1), (u64::MAX, MAX_EXPIRE_AT_MS)] {
         let mut bytes = compact::EMPTY.to_vec();
         compact::push(&mut bytes, b"field", b"value", Some(wanted));
         let mut hash = Hash::from_compact(&bytes);
@@ -244,15 +244,15 @@ fn expiries_out_of_bounds() {
         hash.set_expiry(b"field", None);
         hash.set_expiry(b"field", Some(wanted));
         assert_eq!(
-            (hash.prior(b"field"), compact::prior(&bytes, b"field")),
-            (Some(Prior { expire_at_ms: Some(kept) }), hash.prior(b"field"))
+            (hash.field_state(b"field"), compact::field_state(&bytes, b"field")),
+            (Some(FieldState { expire_at_ms: Some(kept) }), hash.field_state(b"field"))
         );
     }
 }
 
 /// Fields with the same expiry are distinguished by their name's hash.
 #[test]
-fn expiries_of_the_same_moment() {
+fn fields_with_the_same_expiry_all_expire() {
     let mut hash = Hash::new();
     (0..1000u32).for_each(|number| assert!(hash.load(&number.to_le_bytes(), b"", Some(10))));
     let mut gone = Vec::new();
@@ -266,13 +266,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn compact_as_a_map(steps in prop::collection::vec(step(30), 0..120)) {
+    fn compact_hash_behaves_as_a_map(steps in prop::collection::vec(step(30), 0..120)) {
         let (bytes, model) = run_compact(&steps);
         check_full(&Hash::from_compact(&bytes), &model);
     }
 
     #[test]
-    fn full_as_a_map(
+    fn full_hash_behaves_as_a_map(
         before in prop::collection::vec(step(20), 0..30),
         steps in prop::collection::vec(step(400), 0..800),
         budget in 1usize..200,

@@ -2,7 +2,7 @@
 //! four registers fill three bytes.
 
 use super::estimate::Histogram;
-use super::{HEADER_BYTES, Hit, REGISTER_VALUES, REGISTERS, Registers};
+use super::{HEADER_BYTES, RegisterUpdate, REGISTER_VALUES, REGISTERS, Registers};
 
 const BITS: usize = 6;
 const MASK: u32 = (1 << BITS) - 1;
@@ -28,7 +28,7 @@ pub fn get(registers: &[u8], index: usize) -> u8 {
 }
 
 /// Raises a register to `hit.pattern`, and returns whether it changed.
-pub fn raise(registers: &mut [u8], hit: Hit) -> bool {
+pub fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
     if get(registers, hit.index) >= hit.pattern {
         return false;
     }

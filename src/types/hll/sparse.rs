@@ -13,7 +13,7 @@
 use std::fmt::Write;
 
 use super::estimate::Histogram;
-use super::{Encoding, Error, HEADER_BYTES, Hit, REGISTER_VALUES, REGISTERS, Registers, validate};
+use super::{Encoding, Error, HEADER_BYTES, RegisterUpdate, REGISTER_VALUES, REGISTERS, Registers, validate};
 
 const LONG_ZERO: u8 = 0x40;
 const VALUE: u8 = 0x80;
@@ -63,7 +63,7 @@ impl Opcode {
     }
 
     /// Returns an opcode with the same value and a different run length.
-    fn over(self, run: usize) -> Self {
+    fn with_run(self, run: usize) -> Self {
         match self {
             Self::Zeros { .. } => Self::Zeros { run },
             Self::Value { value, .. } => Self::Value { value, run },
@@ -161,7 +161,7 @@ pub fn decode(value: &[u8]) -> Result<String, Error> {
 
 /// Returns a register's value.
 pub fn get(value: &[u8], index: usize) -> Result<u8, Error> {
-    let place = Trail::default().find(value, index)?;
+    let place = SearchHint::default().find(value, index)?;
     Ok(place.opcode.value())
 }
 
@@ -187,18 +187,18 @@ const START: Mark = Mark { at: HEADER_BYTES, first: 0 };
 
 /// Two positions shortly before the last register searched for, so that searches in ascending order can resume there.
 /// Raising a register changes opcodes only from the preceding one onwards, and no mark is after that opcode.
-pub struct Trail {
+pub struct SearchHint {
     older: Mark,
     newer: Mark,
 }
 
-impl Default for Trail {
+impl Default for SearchHint {
     fn default() -> Self {
         Self { older: START, newer: START }
     }
 }
 
-impl Trail {
+impl SearchHint {
     /// Finds the opcode of register `index`, which must not be lower than in the previous search.
     fn find(&mut self, value: &[u8], index: usize) -> Result<FoundOpcode, Error> {
         let Mark { mut at, mut first } = self.start(value, index)?;
@@ -231,7 +231,7 @@ impl Trail {
 /// Raises a register, and returns whether it changed. Converts to dense if the sparse encoding cannot represent the
 /// value or would exceed `sparse_max_bytes`. `trail` must be new, or from earlier calls for lower registers of the same
 /// value.
-pub fn raise(value: &mut Vec<u8>, hit: Hit, sparse_max_bytes: usize, trail: &mut Trail) -> Result<bool, Error> {
+pub fn raise(value: &mut Vec<u8>, hit: RegisterUpdate, sparse_max_bytes: usize, trail: &mut SearchHint) -> Result<bool, Error> {
     if hit.pattern > MAX_VALUE {
         return raise_dense(value, hit);
     }
@@ -249,21 +249,21 @@ pub fn raise(value: &mut Vec<u8>, hit: Hit, sparse_max_bytes: usize, trail: &mut
     Ok(true)
 }
 
-fn raise_dense(value: &mut Vec<u8>, hit: Hit) -> Result<bool, Error> {
+fn raise_dense(value: &mut Vec<u8>, hit: RegisterUpdate) -> Result<bool, Error> {
     super::promote(value)?;
     Ok(super::dense::raise(&mut value[HEADER_BYTES..], hit))
 }
 
 /// Splits an opcode into three: the run before the register, the raised register, and the run after it.
-fn split(place: &FoundOpcode, hit: Hit) -> Result<Opcodes, Error> {
+fn split(place: &FoundOpcode, hit: RegisterUpdate) -> Result<Opcodes, Error> {
     let end = place.first + place.opcode.run();
     if end > REGISTERS {
         return Err(Error::Corrupted);
     }
     let mut opcodes = Opcodes::default();
-    place.opcode.over(hit.index - place.first).push(&mut opcodes);
+    place.opcode.with_run(hit.index - place.first).push(&mut opcodes);
     Opcode::Value { value: hit.pattern, run: 1 }.push(&mut opcodes);
-    place.opcode.over(end - 1 - hit.index).push(&mut opcodes);
+    place.opcode.with_run(end - 1 - hit.index).push(&mut opcodes);
     Ok(opcodes)
 }
 
@@ -300,7 +300,7 @@ fn joined(value: &[u8], here: Opcode, at: usize) -> Option<Opcode> {
     let Opcode::Value { value: level, run } = here else { return None };
     match Opcode::at(value, at + 1) {
         Ok((Opcode::Value { value: next, run: more }, _)) if next == level && run + more <= MAX_VALUE_RUN => {
-            Some(here.over(run + more))
+            Some(here.with_run(run + more))
         }
         _ => None,
     }

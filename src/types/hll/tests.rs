@@ -20,7 +20,7 @@ fn registers(value: &[u8]) -> Registers {
 
 /// Compares length, MurmurHash and estimate with redis-server 7.0.15, after PFADD of the numbers below each limit.
 #[test]
-fn bytes_of_redis() {
+fn bytes_match_redis() {
     for (limit, length, hash, estimate) in GOLDEN {
         let value = filled(0..limit, SPARSE_MAX_BYTES);
         assert_eq!((value.len(), murmur_hash_64a(&value, 0), count(&value)), (length, hash, Ok(estimate)), "{limit}");
@@ -46,7 +46,7 @@ fn an_empty_value() {
 }
 
 #[test]
-fn what_is_refused() {
+fn invalid_values_are_rejected() {
     let dense = |length: usize| [b"HYLL\0".as_slice(), &vec![0; length - 5]].concat();
     for value in [
         b"".to_vec(),
@@ -64,7 +64,7 @@ fn what_is_refused() {
 }
 
 #[test]
-fn dense_registers_that_no_element_leads_to() {
+fn impossible_dense_register_values_are_handled() {
     let mut value = filled([], 0);
     promote(&mut value).expect("valid");
     value[HEADER_BYTES..].fill(0xff);
@@ -85,7 +85,7 @@ fn the_cache() {
 }
 
 #[test]
-fn the_estimate_is_near() {
+fn the_estimate_is_accurate() {
     for limit in [10, 1000, 100_000] {
         let estimate = count(&filled(0..limit, SPARSE_MAX_BYTES)).expect("valid");
         assert!(estimate.abs_diff(limit) * 50 <= limit, "{estimate} of {limit}");
@@ -102,7 +102,7 @@ proptest! {
         promote(&mut dense).expect("valid");
         for element in elements {
             let text = element.to_string();
-            let hit = Hit::of(text.as_bytes());
+            let hit = RegisterUpdate::of(text.as_bytes());
             let changes = model[hit.index] < hit.pattern;
             model[hit.index] = model[hit.index].max(hit.pattern);
             prop_assert_eq!(would_change(&mixed, text.as_bytes()), Ok(changes));
@@ -131,8 +131,8 @@ proptest! {
         let mut model = a.clone();
         for (index, pattern) in union.registers().iter().copied().enumerate().filter(|(_, pattern)| *pattern > 0) {
             match validate(&model).expect("valid") {
-                Encoding::Dense => dense::raise(&mut model[HEADER_BYTES..], Hit { index, pattern }),
-                Encoding::Sparse => sparse::raise(&mut model, Hit { index, pattern }, limit, &mut sparse::Trail::default()).expect("valid"),
+                Encoding::Dense => dense::raise(&mut model[HEADER_BYTES..], RegisterUpdate { index, pattern }),
+                Encoding::Sparse => sparse::raise(&mut model, RegisterUpdate { index, pattern }, limit, &mut sparse::SearchHint::default()).expect("valid"),
             };
         }
         union.write_to(&mut a, limit).expect("valid");
@@ -141,7 +141,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_taken(tail in prop::collection::vec(any::<u8>(), 0..300), elements: Vec<u64>, limit in 0usize..600) {
+    fn arbitrary_bytes_do_not_panic(tail in prop::collection::vec(any::<u8>(), 0..300), elements: Vec<u64>, limit in 0usize..600) {
         let mut value = [&create()[..HEADER_BYTES], &tail].concat();
         let _ = (count(&value), decode(&value), Union::default().add(&value));
         for element in elements {

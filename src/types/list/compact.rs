@@ -20,7 +20,7 @@ pub const MAX_BYTES: usize = if cfg!(test) { 100 } else { 2048 };
 
 /// Packed size at which a large list may become compact again. Half the maximum, so that a list near the limit does not
 /// flip back and forth.
-pub const MAX_BYTES_AGAIN: usize = MAX_BYTES / 2;
+pub const RECOMPACT_BYTES: usize = MAX_BYTES / 2;
 
 /// An empty list.
 pub const EMPTY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];

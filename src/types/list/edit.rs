@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, Range};
 
 use super::node::{NODE_BYTES, Node};
 use super::run::{self, Side, Tally};
-use super::tree::{By, Tree};
+use super::tree::{CountBy, Tree};
 use super::{List, encode_needle};
 use crate::types::lz4::{Lz4, Packing};
 use crate::types::packed::Item;
@@ -18,11 +18,11 @@ const MAX_JOINED_BYTES: usize = NODE_BYTES * 3 / 4;
 
 /// Nodes trimmed from a list, to be freed incrementally.
 #[derive(Debug, Default)]
-pub struct Debris {
+pub struct TrimmedNodes {
     trees: [Tree; 2],
 }
 
-impl Debris {
+impl TrimmedNodes {
     /// Returns whether there is nothing to free.
     pub fn is_empty(&self) -> bool {
         self.trees.iter().all(Tree::is_empty)
@@ -122,12 +122,12 @@ impl List {
 
     /// Keeps only the elements in `keep`, which must be a valid range within the list. Elements of the end buffers are
     /// dropped immediately, and the removed nodes are returned.
-    pub fn trim(&mut self, keep: Range<u64>) -> Debris {
+    pub fn trim(&mut self, keep: Range<u64>) -> TrimmedNodes {
         let len = self.len();
         debug_assert!(keep.start <= keep.end && keep.end <= len);
         let after = self.cut_back(len - keep.end);
         let before = self.cut_front(keep.start);
-        Debris { trees: [before, after] }
+        TrimmedNodes { trees: [before, after] }
     }
 
     fn cut_front(&mut self, count: u64) -> Tree {
@@ -163,12 +163,12 @@ impl List {
 
     /// Splits a node so that the given element of the middle part starts a node.
     fn split_node_at(&mut self, element: u64) {
-        match self.middle.find(By::Element, element) {
+        match self.middle.find(CountBy::Element, element) {
             Some((_, offset)) if offset > 0 => {}
             Some(_) | None => return,
         }
         with_scratch(|Scratch { raw, lz4, .. }| {
-            self.middle.edit(By::Element, element, |nodes, at, offset| {
+            self.middle.edit(CountBy::Element, element, |nodes, at, offset| {
                 let node = nodes[at].clone();
                 let run = node.run(raw);
                 let (before, after) = run.split_at(run::offset_of(run, offset as usize));
@@ -196,7 +196,7 @@ impl List {
         built.clear();
         let (part, position) = self.part_at(index);
         let Part::End(side) = part else {
-            return self.middle.edit(By::Element, position, |nodes, at, offset| {
+            return self.middle.edit(CountBy::Element, position, |nodes, at, offset| {
                 let packing = nodes[at].packing();
                 let tally = change(nodes[at].run(raw), nodes[at].tally(), offset as usize, built);
                 replace_node(nodes, at, built, tally, packing, raw, lz4);

@@ -84,7 +84,7 @@ impl End {
     pub fn push_back(&mut self, item: Item<'_>, bytes: usize) {
         debug_assert!(self.has_room(bytes));
         if self.buffer.len() + bytes > self.buffer.capacity() || self.is_empty() {
-            self.make_room_behind(bytes);
+            self.make_room_at_back(bytes);
         }
         if self.tracked {
             self.starts.push(self.buffer.len() as u16);
@@ -94,7 +94,7 @@ impl End {
     }
 
     #[cold]
-    fn make_room_behind(&mut self, bytes: usize) {
+    fn make_room_at_back(&mut self, bytes: usize) {
         let live = self.buffer.len() - self.start;
         // The move is amortised, because at least as many bytes have been popped.
         if self.start >= live {
@@ -123,7 +123,7 @@ impl End {
     pub fn push_front(&mut self, item: Item<'_>, bytes: usize) {
         debug_assert!(self.has_room(bytes));
         if self.start < bytes {
-            self.make_room_before(bytes);
+            self.make_room_at_front(bytes);
         }
         let end = self.buffer.len();
         if self.buffer.capacity() - end < bytes {
@@ -138,7 +138,7 @@ impl End {
     }
 
     #[cold]
-    fn make_room_before(&mut self, bytes: usize) {
+    fn make_room_at_front(&mut self, bytes: usize) {
         let (old_start, old_end) = (self.start, self.buffer.len());
         let needed = old_end - old_start + bytes;
         let end = (2 * needed).clamp(MIN_CAPACITY, NODE_BYTES).max(needed);

@@ -24,15 +24,15 @@ mod tree;
 
 use std::ops::ControlFlow;
 
-pub use edit::Debris;
+pub use edit::TrimmedNodes;
 use encoding::{Encoding, LISTPACK_FRAME_BYTES, Limit};
 use end::End;
 use node::Node;
 pub use run::Side;
 use run::Tally;
-use tree::{By, Tree};
+use tree::{CountBy, Tree};
 
-use crate::types::lz4::{Attempts, Lz4, Packing};
+use crate::types::lz4::{CompressionBackoff, Lz4, Packing};
 use crate::types::packed::{self, Item};
 use crate::types::scratch::{Scratch, with_scratch};
 
@@ -40,27 +40,27 @@ use crate::types::scratch::{Scratch, with_scratch};
 /// are compressed if that saves memory. A compressed node that gets near an end again stays compressed until it becomes
 /// the end buffer or is edited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PlainEnds {
+pub enum CompressDepth {
     /// Nothing is compressed.
     All,
     /// At least 1, because the end buffers are never compressed.
     Nodes(u32),
 }
 
-impl PlainEnds {
+impl CompressDepth {
     /// A depth suited to caches: 32 KiB at each end stay fast, and the middle of a long list is cold. It must be at
     /// least two nodes, or pushing and popping around a node boundary would compress and decompress repeatedly.
-    pub const COLD_MIDDLE: PlainEnds = PlainEnds::Nodes(16);
+    pub const COLD_MIDDLE: CompressDepth = CompressDepth::Nodes(16);
 
     /// Converts the value of `list-compress-depth`, where 0 disables compression.
-    pub fn from_directive(depth: u32) -> PlainEnds {
-        if depth == 0 { PlainEnds::All } else { PlainEnds::Nodes(depth) }
+    pub fn from_directive(depth: u32) -> CompressDepth {
+        if depth == 0 { CompressDepth::All } else { CompressDepth::Nodes(depth) }
     }
 }
 
 /// Maximum size of a list that is defragmented. A larger one fills allocator pages by itself, so moving it would be
 /// slow and gain little.
-const MOVED_BYTES: usize = 128 << 10;
+const MAX_RELOCATED_BYTES: usize = 128 << 10;
 
 /// A large list.
 #[derive(Clone, Debug)]
@@ -68,25 +68,25 @@ pub struct List {
     front: End,
     middle: Tree,
     back: End,
-    plain_ends: PlainEnds,
-    attempts: Attempts,
+    compress_depth: CompressDepth,
+    compression_backoff: CompressionBackoff,
     encoding: Encoding,
 }
 
 impl List {
-    pub fn new(plain_ends: PlainEnds) -> List {
+    pub fn new(plain_ends: CompressDepth) -> List {
         List {
             front: End::default(),
             middle: Tree::default(),
             back: End::default(),
-            plain_ends,
-            attempts: Attempts::default(),
+            compress_depth: plain_ends,
+            compression_backoff: CompressionBackoff::default(),
             encoding: Encoding::default(),
         }
     }
 
     /// Builds a full list from a compact one.
-    pub fn from_compact(compact: &[u8], plain_ends: PlainEnds) -> List {
+    pub fn from_compact(compact: &[u8], plain_ends: CompressDepth) -> List {
         let mut list = List::new(plain_ends);
         packed::items(compact::run(compact)).for_each(|item| list.push_item(Side::Back, item));
         list
@@ -114,7 +114,7 @@ impl List {
 
     /// Reallocates the parts that are on sparse pages, unless the list is very large. Returns the bytes moved.
     pub fn relocate(&mut self) -> usize {
-        if self.heap_bytes() > MOVED_BYTES {
+        if self.heap_bytes() > MAX_RELOCATED_BYTES {
             return 0;
         }
         self.front.relocate() + self.middle.relocate() + self.back.relocate()
@@ -137,7 +137,7 @@ impl List {
     #[inline]
     pub fn may_be_compact(&self) -> bool {
         self.encoding == Encoding::Listpack
-            && self.packed_bytes() <= compact::MAX_BYTES_AGAIN as u64
+            && self.packed_bytes() <= compact::RECOMPACT_BYTES as u64
             && self.len() <= u16::MAX.into()
     }
 
@@ -181,8 +181,8 @@ impl List {
     }
 
     /// Sets the compression depth, which applies to nodes as they are created or edited.
-    pub fn set_plain_ends(&mut self, plain_ends: PlainEnds) {
-        self.plain_ends = plain_ends;
+    pub fn set_compress_depth(&mut self, plain_ends: CompressDepth) {
+        self.compress_depth = plain_ends;
     }
 
     /// Frees about `budget` elements, and returns whether more remain. After the first call, the list must not be used
@@ -246,28 +246,28 @@ impl List {
 
     /// Adds a node at one end of the middle part, and compresses the node that this pushes past the compression depth.
     fn push_node(&mut self, side: Side, run: &[u8], tally: Tally, lz4: &mut Lz4) {
-        let depth = match self.plain_ends {
-            PlainEnds::All => None,
+        let depth = match self.compress_depth {
+            CompressDepth::All => None,
             // The end buffer counts as the first uncompressed node.
-            PlainEnds::Nodes(nodes) => Some(u64::from(nodes.max(1)) - 1),
+            CompressDepth::Nodes(nodes) => Some(u64::from(nodes.max(1)) - 1),
         };
         let nodes = self.middle.sum().nodes;
         self.middle.push(side, Node::new(run, tally, Packing::Plain, lz4));
         // The node must also be at least `depth` from the other end.
         let Some(depth) = depth.filter(|depth| nodes >= 2 * depth) else { return };
-        if self.attempts.next() == Packing::Plain {
+        if self.compression_backoff.next() == Packing::Plain {
             return;
         }
         let position = match side {
             Side::Front => depth,
             Side::Back => nodes - depth,
         };
-        let attempts = &mut self.attempts;
-        self.middle.edit(By::Node, position, |nodes, at, _| {
+        let attempts = &mut self.compression_backoff;
+        self.middle.edit(CountBy::Node, position, |nodes, at, _| {
             let node = &mut nodes[at];
             if node.packing() == Packing::Plain {
                 *node = Node::new(node.run(&mut Vec::new()), node.tally(), Packing::Compressed, lz4);
-                attempts.learn(node.packing());
+                attempts.record_result(node.packing());
             }
         });
     }
@@ -322,7 +322,7 @@ impl List {
         if let Some(beyond_middle) = beyond_front.checked_sub(in_middle) {
             return run::get(self.back.run(), beyond_middle as usize).map(take);
         }
-        let (node, offset) = self.middle.find(By::Element, beyond_front)?;
+        let (node, offset) = self.middle.find(CountBy::Element, beyond_front)?;
         if node.packing() == Packing::Plain {
             return run::get(node.run(&mut Vec::new()), offset as usize).map(take);
         }

@@ -80,8 +80,8 @@ impl Node {
     }
 
     #[inline]
-    pub fn sum(&self) -> Sum {
-        Sum {
+    pub fn sum(&self) -> Totals {
+        Totals {
             elements: self.tally.count.into(),
             nodes: 1,
             heap_bytes: allocated_bytes(self.data.len() + COUNTER_BYTES) as u64,
@@ -93,7 +93,7 @@ impl Node {
 
 /// Totals over any number of nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sum {
+pub struct Totals {
     pub elements: u64,
     pub nodes: u64,
     pub heap_bytes: u64,
@@ -103,7 +103,7 @@ pub struct Sum {
     pub excess: u64,
 }
 
-impl Add for Sum {
+impl Add for Totals {
     type Output = Self;
 
     #[inline]
@@ -118,7 +118,7 @@ impl Add for Sum {
     }
 }
 
-impl Sub for Sum {
+impl Sub for Totals {
     type Output = Self;
 
     #[inline]
@@ -133,21 +133,21 @@ impl Sub for Sum {
     }
 }
 
-impl AddAssign for Sum {
+impl AddAssign for Totals {
     #[inline]
     fn add_assign(&mut self, other: Self) {
         *self = *self + other;
     }
 }
 
-impl SubAssign for Sum {
+impl SubAssign for Totals {
     #[inline]
     fn sub_assign(&mut self, other: Self) {
         *self = *self - other;
     }
 }
 
-impl std::iter::Sum for Sum {
+impl std::iter::Sum for Totals {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), Add::add)
     }

@@ -77,7 +77,7 @@ fn model_pop(model: &mut Model, side: Side) -> Option<Vec<u8>> {
 }
 
 /// Converts an LREM count, where 0 means all.
-fn most(max: u8) -> usize {
+fn lrem_limit(max: u8) -> usize {
     if max == 0 { usize::MAX } else { usize::from(max) }
 }
 
@@ -101,7 +101,7 @@ fn take_step(list: &mut List, model: &mut Model, step: &Step) {
             model.insert(index, text.clone());
         }
         Step::Remove(side, text, max) => {
-            let max = most(*max);
+            let max = lrem_limit(*max);
             let expected = model_remove(model, *side, text, max);
             assert_eq!(list.remove(text, *side, max as u64), expected as u64);
         }
@@ -177,7 +177,7 @@ proptest! {
         plain in 0..4u32,
         reads in vec((any::<Index>(), text(), 0..30usize), 3),
     ) {
-        let mut list = List::new(PlainEnds::from_directive(plain));
+        let mut list = List::new(CompressDepth::from_directive(plain));
         let mut model = Model::new();
         let mut forks: Vec<(List, Model)> = Vec::new();
         for step in &steps {
@@ -234,8 +234,8 @@ proptest! {
                     model.insert(index, text.clone());
                 }
                 Step::Remove(side, text, max) => {
-                    let expected = model_remove(&mut model, *side, text, most(*max));
-                    assert_eq!(compact::remove(&value, text, *side, most(*max), &mut out), expected);
+                    let expected = model_remove(&mut model, *side, text, lrem_limit(*max));
+                    assert_eq!(compact::remove(&value, text, *side, lrem_limit(*max), &mut out), expected);
                 }
                 Step::Trim(from, to) => {
                     let (from, to) = (from.index(model.len() + 1), to.index(model.len() + 1));
@@ -249,7 +249,7 @@ proptest! {
             prop_assert_eq!(compact::len(&value), model.len());
             prop_assert!(packed::items(compact::run(&value)).map(Item::to_vec).eq(model.iter().cloned()));
         }
-        let list = List::from_compact(&value, PlainEnds::Nodes(1));
+        let list = List::from_compact(&value, CompressDepth::Nodes(1));
         check(&list, &model);
         for (index, text, count) in &reads {
             let index = index.index(model.len() + 1);
@@ -277,7 +277,7 @@ proptest! {
 #[test]
 fn encodings_change_as_in_redis() {
     let limit = Limit::from_directive(4);
-    let mut list = List::new(PlainEnds::All);
+    let mut list = List::new(CompressDepth::All);
     for pushed in 1..=5 {
         list.before_growing(limit, 1, 1);
         list.push(Side::Back, b"x");
@@ -297,7 +297,7 @@ fn encodings_change_as_in_redis() {
 fn queues_keep_their_memory_bounded() {
     for (to, from) in [(Side::Back, Side::Front), (Side::Front, Side::Back)] {
         for waiting in [0, 1, 5, 40] {
-            let mut list = List::new(PlainEnds::Nodes(1));
+            let mut list = List::new(CompressDepth::Nodes(1));
             (0..waiting).for_each(|number| list.push(to, format!("job:{number}").as_bytes()));
             for number in waiting..5000 {
                 list.push(to, format!("job:{number}").as_bytes());
@@ -310,8 +310,8 @@ fn queues_keep_their_memory_bounded() {
 }
 
 #[test]
-fn what_is_shared_is_freed_by_the_last() {
-    let mut list = List::new(PlainEnds::Nodes(2));
+fn shared_nodes_are_freed_by_the_last_owner() {
+    let mut list = List::new(CompressDepth::Nodes(2));
     (0..5000).for_each(|number: u32| list.push(Side::Back, number.to_string().as_bytes()));
     let mut copy = list.clone();
     assert!(copy.set(2500, b"changed"));
@@ -339,7 +339,7 @@ fn compression_leaves_the_ends_alone_and_gives_up_where_it_saves_nothing() {
         packings
     };
     for side in [Side::Front, Side::Back] {
-        let mut list = List::new(PlainEnds::Nodes(4));
+        let mut list = List::new(CompressDepth::Nodes(4));
         (0..1000).for_each(|_| list.push(side, b"the same again and again"));
         let packings = packings(&list);
         let depth = 3;
@@ -352,7 +352,7 @@ fn compression_leaves_the_ends_alone_and_gives_up_where_it_saves_nothing() {
 
 #[test]
 fn an_element_read_from_one_list_can_be_pushed_to_another() {
-    let mut lists = [List::new(PlainEnds::Nodes(1)), List::new(PlainEnds::Nodes(1))];
+    let mut lists = [List::new(CompressDepth::Nodes(1)), List::new(CompressDepth::Nodes(1))];
     (0..300).for_each(|number: u32| lists[0].push(Side::Back, format!("element:{number:08}").as_bytes()));
     let [from, to] = &mut lists;
     while from.pop(Side::Back, |item| to.push_item(Side::Front, item)).is_some() {}
@@ -361,7 +361,7 @@ fn an_element_read_from_one_list_can_be_pushed_to_another() {
 }
 
 #[test]
-fn lists_move_between_cores() {
+fn lists_are_send_and_sync() {
     fn is_send_and_sync<T: Send + Sync>() {}
     is_send_and_sync::<List>();
 }

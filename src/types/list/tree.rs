@@ -19,14 +19,14 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::node::{Node, Sum, allocated_bytes};
+use super::node::{Node, Totals, allocated_bytes};
 use super::run::Side;
 use crate::base::memory;
 
 /// Maximum children per branch. With two spare slots, an array of nodes takes 1 KiB.
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 30 };
 /// Capacity of a child array. One edit adds at most two children.
-const CHILDREN_ROOM: usize = MAX_CHILDREN + 2;
+const CHILDREN_CAPACITY: usize = MAX_CHILDREN + 2;
 /// A branch with at most this many children is joined with a neighbour, if the result leaves spare room.
 const SMALL_CHILDREN: usize = MAX_CHILDREN / 4;
 const MAX_JOINED_CHILDREN: usize = MAX_CHILDREN * 3 / 4;
@@ -41,15 +41,15 @@ impl Clone for Children {
     /// Clones with spare capacity, because a clone is made in order to be modified.
     fn clone(&self) -> Children {
         match self {
-            Children::Nodes(nodes) => Children::Nodes(filled(nodes.iter().cloned())),
-            Children::Branches(branches) => Children::Branches(filled(branches.iter().cloned())),
+            Children::Nodes(nodes) => Children::Nodes(collect_children(nodes.iter().cloned())),
+            Children::Branches(branches) => Children::Branches(collect_children(branches.iter().cloned())),
         }
     }
 }
 
 #[derive(Clone, Debug)]
 struct Branch {
-    sum: Sum,
+    sum: Totals,
     children: Arc<Children>,
 }
 
@@ -69,17 +69,17 @@ impl Branch {
 
 /// The unit in which a position is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum By {
+pub enum CountBy {
     Element,
     Node,
 }
 
-impl By {
+impl CountBy {
     #[inline]
-    fn of(self, sum: &Sum) -> u64 {
+    fn of(self, sum: &Totals) -> u64 {
         match self {
-            By::Element => sum.elements,
-            By::Node => sum.nodes,
+            CountBy::Element => sum.elements,
+            CountBy::Node => sum.nodes,
         }
     }
 }
@@ -87,9 +87,9 @@ impl By {
 /// Where in the tree an edit happens. Splits at either end leave full branches.
 #[derive(Clone, Copy)]
 enum ChangeSite {
-    Before,
-    Within,
-    Behind,
+    Front,
+    Middle,
+    Back,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,8 +98,8 @@ pub struct Tree {
 }
 
 impl Tree {
-    pub fn sum(&self) -> Sum {
-        self.root.as_ref().map_or(Sum::default(), |root| root.sum)
+    pub fn sum(&self) -> Totals {
+        self.root.as_ref().map_or(Totals::default(), |root| root.sum)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -111,7 +111,7 @@ impl Tree {
         let sum = self.sum();
         // Assume that branches are two thirds full. If they are not, there are only a few.
         let of_branches =
-            allocated_bytes(CHILDREN_ROOM * size_of::<Node>()) + size_of::<Children>() + 2 * size_of::<usize>();
+            allocated_bytes(CHILDREN_CAPACITY * size_of::<Node>()) + size_of::<Children>() + 2 * size_of::<usize>();
         sum.heap_bytes + (sum.nodes * 3 / 2).div_ceil(MAX_CHILDREN as u64) * of_branches as u64
     }
 
@@ -122,7 +122,7 @@ impl Tree {
 
     /// Returns the node at `position` and the offset within it.
     #[inline]
-    pub fn find(&self, by: By, position: u64) -> Option<(&Node, u64)> {
+    pub fn find(&self, by: CountBy, position: u64) -> Option<(&Node, u64)> {
         let mut branch = self.root.as_ref()?;
         let mut rest = position;
         loop {
@@ -150,26 +150,26 @@ impl Tree {
             Side::Front => 0,
             Side::Back => self.sum().nodes,
         };
-        self.edit(By::Node, position, |nodes, at, _| nodes.insert(at, node));
+        self.edit(CountBy::Node, position, |nodes, at, _| nodes.insert(at, node));
     }
 
     /// Removes and returns the outermost node on `side`.
     pub fn pop(&mut self, side: Side) -> Option<Node> {
         let last = self.sum().nodes.checked_sub(1)?;
         let position = if side == Side::Front { 0 } else { last };
-        Some(self.edit(By::Node, position, |nodes, at, _| nodes.remove(at)))
+        Some(self.edit(CountBy::Node, position, |nodes, at, _| nodes.remove(at)))
     }
 
     /// Edits the nodes around `position`. `change` receives the sibling nodes, the index of the node that contains the
     /// position (one past the last at the end of the tree), and the offset within that node. It may modify that node
     /// and its neighbours, remove them, or add up to two nodes.
-    pub fn edit<R>(&mut self, by: By, position: u64, change: impl FnOnce(&mut Vec<Node>, usize, u64) -> R) -> R {
-        let empty = || Branch::of(Children::Nodes(Vec::with_capacity(CHILDREN_ROOM)));
+    pub fn edit<R>(&mut self, by: CountBy, position: u64, change: impl FnOnce(&mut Vec<Node>, usize, u64) -> R) -> R {
+        let empty = || Branch::of(Children::Nodes(Vec::with_capacity(CHILDREN_CAPACITY)));
         let root = self.root.get_or_insert_with(empty);
         let place = match position {
-            _ if position >= by.of(&root.sum) => ChangeSite::Behind,
-            0 => ChangeSite::Before,
-            _ => ChangeSite::Within,
+            _ if position >= by.of(&root.sum) => ChangeSite::Back,
+            0 => ChangeSite::Front,
+            _ => ChangeSite::Middle,
         };
         let mut result = None;
         let mut change = Some(change);
@@ -180,8 +180,8 @@ impl Tree {
         });
         if root.len() > MAX_CHILDREN {
             let upper = root.split(place);
-            let lower = std::mem::replace(root, Branch::of(Children::Branches(Vec::with_capacity(CHILDREN_ROOM))));
-            *root = Branch::of(Children::Branches(filled(vec![lower, upper])));
+            let lower = std::mem::replace(root, Branch::of(Children::Branches(Vec::with_capacity(CHILDREN_CAPACITY))));
+            *root = Branch::of(Children::Branches(collect_children(vec![lower, upper])));
         }
         self.rebalance_root();
         result.unwrap_or_else(|| unreachable!("each edit reaches nodes"))
@@ -215,7 +215,7 @@ impl Tree {
     /// left to those.
     pub fn drop_some(&mut self, budget: usize) -> bool {
         let mut budget = budget as u64;
-        drop(self.root.take_if(|root| shed(root, &mut budget)));
+        drop(self.root.take_if(|root| drop_subtree(root, &mut budget)));
         self.root.is_some()
     }
 
@@ -241,7 +241,7 @@ impl Tree {
 }
 
 impl Children {
-    fn sum(&self) -> Sum {
+    fn sum(&self) -> Totals {
         match self {
             Children::Nodes(nodes) => sum_of(nodes),
             Children::Branches(branches) => branches.iter().map(|branch| branch.sum).sum(),
@@ -250,8 +250,8 @@ impl Children {
 
     fn split_off(&mut self, at: usize) -> Children {
         match self {
-            Children::Nodes(nodes) => Children::Nodes(filled(nodes.drain(at..))),
-            Children::Branches(branches) => Children::Branches(filled(branches.drain(at..))),
+            Children::Nodes(nodes) => Children::Nodes(collect_children(nodes.drain(at..))),
+            Children::Branches(branches) => Children::Branches(collect_children(branches.drain(at..))),
         }
     }
 
@@ -283,9 +283,9 @@ impl Branch {
     /// Splits an overfull branch and returns the upper part.
     fn split(&mut self, place: ChangeSite) -> Branch {
         let at = match place {
-            ChangeSite::Before => self.len() - MAX_CHILDREN,
-            ChangeSite::Within => self.len() / 2,
-            ChangeSite::Behind => MAX_CHILDREN,
+            ChangeSite::Front => self.len() - MAX_CHILDREN,
+            ChangeSite::Middle => self.len() / 2,
+            ChangeSite::Back => MAX_CHILDREN,
         };
         let upper = Branch::of(Arc::make_mut(&mut self.children).split_off(at));
         self.sum -= upper.sum;
@@ -298,42 +298,42 @@ impl Branch {
     }
 }
 
-fn sum_of(nodes: &[Node]) -> Sum {
+fn sum_of(nodes: &[Node]) -> Totals {
     nodes.iter().map(Node::sum).sum()
 }
 
 /// Collects children into a vector with spare capacity.
-fn filled<T>(children: impl IntoIterator<Item = T>) -> Vec<T> {
-    let mut all = Vec::with_capacity(CHILDREN_ROOM);
+fn collect_children<T>(children: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut all = Vec::with_capacity(CHILDREN_CAPACITY);
     all.extend(children);
     all
 }
 
 /// A node or branch whose size can be measured.
 trait Child {
-    fn measure(&self, by: By) -> u64;
+    fn measure(&self, by: CountBy) -> u64;
 }
 
 impl Child for Node {
     #[inline]
-    fn measure(&self, by: By) -> u64 {
+    fn measure(&self, by: CountBy) -> u64 {
         match by {
-            By::Element => self.tally().count.into(),
-            By::Node => 1,
+            CountBy::Element => self.tally().count.into(),
+            CountBy::Node => 1,
         }
     }
 }
 
 impl Child for Branch {
     #[inline]
-    fn measure(&self, by: By) -> u64 {
+    fn measure(&self, by: CountBy) -> u64 {
         by.of(&self.sum)
     }
 }
 
 /// Returns the child that contains `position`, and makes `position` relative to that child.
 #[inline]
-fn seek<K: Child>(children: &[K], by: By, position: &mut u64) -> Option<usize> {
+fn seek<K: Child>(children: &[K], by: CountBy, position: &mut u64) -> Option<usize> {
     for (at, child) in children.iter().enumerate() {
         let size = child.measure(by);
         if *position < size {
@@ -347,7 +347,7 @@ fn seek<K: Child>(children: &[K], by: By, position: &mut u64) -> Option<usize> {
 type Change<'a> = &'a mut dyn FnMut(&mut Vec<Node>, usize, u64);
 
 /// Edits the nodes under `branch` and rebalances its descendants, but not `branch` itself.
-fn edit(branch: &mut Branch, by: By, position: u64, place: ChangeSite, change: Change<'_>) {
+fn edit(branch: &mut Branch, by: CountBy, position: u64, place: ChangeSite, change: Change<'_>) {
     let mut rest = position;
     match Arc::make_mut(&mut branch.children) {
         Children::Nodes(nodes) => {
@@ -409,13 +409,13 @@ fn cut(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
     let mut rest = element;
     let after = match &mut children {
         Children::Nodes(nodes) => {
-            let at = seek(nodes, By::Element, &mut rest).unwrap_or(nodes.len());
+            let at = seek(nodes, CountBy::Element, &mut rest).unwrap_or(nodes.len());
             debug_assert_eq!(rest, 0);
             children.split_off(at)
         }
         Children::Branches(branches) => {
-            let at = seek(branches, By::Element, &mut rest).unwrap_or(branches.len());
-            let mut upper = filled(branches.drain(at..));
+            let at = seek(branches, CountBy::Element, &mut rest).unwrap_or(branches.len());
+            let mut upper = collect_children(branches.drain(at..));
             if rest > 0 {
                 let (before, after) = cut(upper.remove(0), rest);
                 branches.extend(before);
@@ -436,7 +436,7 @@ fn walk_forwards(branch: &Branch, skip: u64, mut first: u64, visit: Visit<'_>) -
     let mut rest = skip;
     match &*branch.children {
         Children::Nodes(nodes) => {
-            let from = seek(nodes, By::Element, &mut rest).unwrap_or(nodes.len());
+            let from = seek(nodes, CountBy::Element, &mut rest).unwrap_or(nodes.len());
             first += skip - rest;
             for node in &nodes[from..] {
                 visit(node, first)?;
@@ -444,7 +444,7 @@ fn walk_forwards(branch: &Branch, skip: u64, mut first: u64, visit: Visit<'_>) -
             }
         }
         Children::Branches(branches) => {
-            let from = seek(branches, By::Element, &mut rest).unwrap_or(branches.len());
+            let from = seek(branches, CountBy::Element, &mut rest).unwrap_or(branches.len());
             first += skip - rest;
             for child in &branches[from..] {
                 walk_forwards(child, rest, first, visit)?;
@@ -487,7 +487,7 @@ fn walk_backwards(branch: &Branch, mut skip: u64, mut end: u64, visit: Visit<'_>
 }
 
 /// Frees nodes until the budget is spent. Returns whether the branch is finished.
-fn shed(branch: &mut Branch, budget: &mut u64) -> bool {
+fn drop_subtree(branch: &mut Branch, budget: &mut u64) -> bool {
     if Arc::get_mut(&mut branch.children).is_none() {
         // The branch was shared a moment ago. If all owners release it concurrently, `into_inner` gives it to exactly
         // one.
@@ -512,7 +512,7 @@ fn shed(branch: &mut Branch, budget: &mut u64) -> bool {
                 if *budget == 0 {
                     return false;
                 }
-                if shed(last, budget) {
+                if drop_subtree(last, budget) {
                     branches.pop();
                 }
             }

@@ -17,7 +17,7 @@ fn every_length() {
         member.set_tag(0xfedc);
         let clone = member.clone();
         assert_eq!((member.name(), clone.name(), clone.tag()), (&*name, &*name, 0xfedc));
-        assert_eq!(member.heap_bytes(), good_size(HEAD_BYTES + with_length(length)));
+        assert_eq!(member.heap_bytes(), good_size(HEAD_BYTES + prefixed_size(length)));
         drop(member);
         assert_eq!(clone.0.copy().name_of_copy(), name);
     }
@@ -50,7 +50,7 @@ fn values_stay_in_place_within_a_class() {
 }
 
 #[test]
-fn owners_on_several_cores() {
+fn owners_on_several_threads() {
     let pair = Pair::new(b"field", &text(100, 3), Some(5));
     std::thread::scope(|scope| {
         for salt in 0..4 {
@@ -69,7 +69,7 @@ fn owners_on_several_cores() {
     });
     assert_eq!((pair.value(), pair.expire_at_ms()), (&*text(100, 3), Some(5)));
     let mut pair = pair;
-    assert!(pair.0.is_alone());
+    assert!(pair.0.is_unique());
 }
 
 proptest! {

@@ -20,9 +20,9 @@ const LIST: u8 = 1;
 /// Size of a listpack's header: the encoding byte and the count.
 const LIST_HEAD: usize = 3;
 const INTSET_HEAD: usize = 1;
-const NARROWEST: u8 = 2;
+const MIN_INT_WIDTH: u8 = 2;
 /// The largest count that a listpack's header can hold.
-const MOST_LISTED: usize = u16::MAX as usize;
+const MAX_LISTPACK_LEN: usize = u16::MAX as usize;
 
 /// The size limits of compact sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,27 +43,27 @@ impl Default for Limits {
 
 /// The result of adding a member to a compact set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Add {
+pub enum AddResult {
     Added,
     Present,
     /// The member is absent and requires the full encoding. The set is unchanged.
-    TooMuch,
+    NeedsFull,
 }
 
 /// An empty intset.
-pub const NO_INTEGERS: [u8; INTSET_HEAD] = [NARROWEST];
+pub const EMPTY_INTSET: [u8; INTSET_HEAD] = [MIN_INT_WIDTH];
 
 /// An empty listpack.
-pub const NO_LIST: [u8; LIST_HEAD] = [LIST, 0, 0];
+pub const EMPTY_LISTPACK: [u8; LIST_HEAD] = [LIST, 0, 0];
 
 /// Creates an empty intset.
 pub fn intset() -> Vec<u8> {
-    NO_INTEGERS.to_vec()
+    EMPTY_INTSET.to_vec()
 }
 
 /// Creates an empty listpack.
 pub fn list() -> Vec<u8> {
-    NO_LIST.to_vec()
+    EMPTY_LISTPACK.to_vec()
 }
 
 /// Returns the encoding name that OBJECT ENCODING reports.
@@ -73,7 +73,7 @@ pub fn encoding(set: &[u8]) -> &'static str {
 
 /// Returns whether the set is an intset rather than a listpack.
 #[inline]
-pub fn is_integers(set: &[u8]) -> bool {
+pub fn is_intset(set: &[u8]) -> bool {
     !is_list(set)
 }
 
@@ -97,7 +97,7 @@ fn set_list_len(set: &mut [u8], len: usize) {
 
 /// Returns an intset's integer width in bytes, and its integers in ascending order, little endian.
 pub fn integer_bytes(set: &[u8]) -> (u8, &[u8]) {
-    debug_assert!(is_integers(set));
+    debug_assert!(is_intset(set));
     (set[0], &set[INTSET_HEAD..])
 }
 
@@ -170,36 +170,36 @@ pub fn contains(set: &[u8], member: Item<'_>) -> bool {
 }
 
 /// Adds a member if the set can stay compact. The first non-integer converts an intset to a listpack.
-pub fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> Add {
+pub fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddResult {
     match member {
         _ if is_list(set) => add_listed(set, member, limits),
         Item::Int(number) => add_integer(set, number, limits),
         Item::Str(_) => {
             let most_text = longest_text(set);
             if !fits_list(len(set), member.text_len().max(most_text), limits) {
-                return Add::TooMuch;
+                return AddResult::NeedsFull;
             }
             *set = to_list(set);
             append(set, member);
-            Add::Added
+            AddResult::Added
         }
     }
 }
 
 /// Returns whether a listpack with `len` members can take another one of length `text_len`.
 fn fits_list(len: usize, text_len: usize, limits: &Limits) -> bool {
-    len < limits.listpack_entries.min(MOST_LISTED) && text_len <= limits.listpack_value
+    len < limits.listpack_entries.min(MAX_LISTPACK_LEN) && text_len <= limits.listpack_value
 }
 
-fn add_listed(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> Add {
+fn add_listed(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddResult {
     if find_listed(set, member).is_some() {
-        return Add::Present;
+        return AddResult::Present;
     }
     if !fits_list(len(set), member.text_len(), limits) {
-        return Add::TooMuch;
+        return AddResult::NeedsFull;
     }
     append(set, member);
-    Add::Added
+    AddResult::Added
 }
 
 /// Appends a member to a listpack.
@@ -209,10 +209,10 @@ fn append(set: &mut Vec<u8>, member: Item<'_>) {
     set_list_len(set, added);
 }
 
-fn add_integer(set: &mut Vec<u8>, number: i64, limits: &Limits) -> Add {
-    let Err(index) = search(set, number) else { return Add::Present };
+fn add_integer(set: &mut Vec<u8>, number: i64, limits: &Limits) -> AddResult {
+    let Err(index) = search(set, number) else { return AddResult::Present };
     if len(set) >= limits.intset_entries {
-        return Add::TooMuch;
+        return AddResult::NeedsFull;
     }
     let width = width_of(number);
     if width > set[0] {
@@ -224,7 +224,7 @@ fn add_integer(set: &mut Vec<u8>, number: i64, limits: &Limits) -> Add {
     set.extend_from_slice(&bytes[..width]);
     set.copy_within(range.start..old_len, range.end);
     set[range].copy_from_slice(&bytes[..width]);
-    Add::Added
+    AddResult::Added
 }
 
 fn width_of(number: i64) -> u8 {
@@ -274,7 +274,7 @@ pub fn to_integers(set: &mut Vec<u8>, limits: &Limits) {
         integers.push(number);
     }
     integers.sort_unstable();
-    let width = integers.iter().map(|number| width_of(*number)).max().unwrap_or(NARROWEST);
+    let width = integers.iter().map(|number| width_of(*number)).max().unwrap_or(MIN_INT_WIDTH);
     set.clear();
     set.push(width);
     integers.iter().for_each(|number| set.extend_from_slice(&number.to_le_bytes()[..usize::from(width)]));

@@ -21,7 +21,7 @@ impl Set {
     /// Returns a member's expiry in Unix milliseconds, or `None` if it has none or is absent.
     #[inline]
     pub fn expiry(&self, member: &[u8]) -> Option<u64> {
-        self.expiries.as_ref()?.prior(member)?.expire_at_ms
+        self.expiries.as_ref()?.field_state(member)?.expire_at_ms
     }
 
     #[inline]

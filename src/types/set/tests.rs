@@ -78,7 +78,7 @@ fn announced_counts_convert_at_once() {
     ] {
         assert_eq!(Draft::for_members_in(Vec::new(), first.as_bytes(), count, &limits).as_ref().encoding(), form);
         let mut known = draft(&[first], &limits);
-        known.expect(count, &limits);
+        known.prepare_for(count, &limits);
         assert_eq!(known.as_ref().encoding(), form);
         assert_eq!(texts(known.as_ref()), [first.as_bytes()]);
     }
@@ -104,7 +104,7 @@ fn integers_of_every_width() {
         assert_eq!((set.len(), compact::len(&set)), (1 + width * numbers.len(), numbers.len()));
         for number in &numbers {
             assert!(compact::contains(&set, Item::Int(*number)));
-            assert_eq!(compact::add(&mut set, Item::Int(*number), &limits), Add::Present);
+            assert_eq!(compact::add(&mut set, Item::Int(*number), &limits), AddResult::Present);
         }
         assert!(!compact::contains(&set, Item::Int(17)) && !compact::contains(&set, Item::Str(b"x")));
     }

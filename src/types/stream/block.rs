@@ -51,9 +51,9 @@ const MAX_HEAD: usize = 1 + 4 * MAX_VARINT;
 const MAX_VARINT: usize = 10;
 
 /// The codes in an entry's head that describe its ID relative to the previous ID.
-struct Step;
+struct IdDelta;
 
-impl Step {
+impl IdDelta {
     /// The same millisecond and the next sequence number.
     const NEXT: u8 = 0;
     /// Codes from 1 to this value mean that many milliseconds later, with sequence number 0.
@@ -83,7 +83,7 @@ pub enum State {
 
 /// The metadata of a block, available without reading its run.
 #[derive(Clone, Copy, Debug)]
-pub struct Outline {
+pub struct BlockMeta {
     first: Id,
     last: Id,
     live: u32,
@@ -96,7 +96,7 @@ pub struct Outline {
     last_at: u32,
 }
 
-impl Outline {
+impl BlockMeta {
     /// Returns the ID of the first entry, which may be deleted.
     #[inline]
     pub fn first(&self) -> Id {
@@ -129,16 +129,16 @@ impl Outline {
 
 #[derive(Clone)]
 pub struct Block {
-    outline: Outline,
+    meta: BlockMeta,
     run: Vec<u8>,
 }
 
 impl Deref for Block {
-    type Target = Outline;
+    type Target = BlockMeta;
 
     #[inline]
-    fn deref(&self) -> &Outline {
-        &self.outline
+    fn deref(&self) -> &BlockMeta {
+        &self.meta
     }
 }
 
@@ -157,7 +157,7 @@ pub(super) struct Head {
 }
 
 /// An entry as stored in its block.
-pub struct Stored<'a> {
+pub struct StoredEntry<'a> {
     pub id: Id,
     pub state: State,
     pub fields: Fields,
@@ -182,8 +182,8 @@ impl Block {
         let listpack_bytes = (EMPTY_BYTES + fixed + bytes) as u32;
         let end = run.len() as u32;
         let (fields_end, last_at) = (end, end);
-        let outline = Outline { first, last: first, live: 0, deleted: 0, listpack_bytes, fields, fields_end, last_at };
-        Self { outline, run }
+        let outline = BlockMeta { first, last: first, live: 0, deleted: 0, listpack_bytes, fields, fields_end, last_at };
+        Self { meta: outline, run }
     }
 
     /// Returns whether an entry with `text_bytes` of text must start a new block.
@@ -213,13 +213,13 @@ impl Block {
     }
 
     /// Reassembles a block from its metadata and its run.
-    pub(super) fn of_parts(outline: Outline, run: Vec<u8>) -> Self {
-        Self { outline, run }
+    pub(super) fn from_parts(outline: BlockMeta, run: Vec<u8>) -> Self {
+        Self { meta: outline, run }
     }
 
     #[inline]
-    pub(super) fn outline(&self) -> &Outline {
-        &self.outline
+    pub(super) fn meta(&self) -> &BlockMeta {
+        &self.meta
     }
 
     #[inline]
@@ -257,14 +257,14 @@ impl Block {
             Fields::Same => (count, 0),
             Fields::Own => (2 * count, int_bytes(count as i64)),
         };
-        let mut head = Scratch::new();
+        let mut head = HeadBuffer::new();
         head.push_id(self.last, id, flags(state, fields));
         if fields == Fields::Own {
             head.varint(count as u64);
         }
         let per_element = if text_bytes < 192 { 1 } else { 5 };
         self.reserve(head.len + MAX_VARINT / 2 + text_bytes + per_element * elements);
-        self.outline.last_at = self.run.len() as u32;
+        self.meta.last_at = self.run.len() as u32;
         self.run.extend_from_slice(head.bytes());
         let mut bytes = 0;
         if fields == Fields::Same && count == 1 {
@@ -278,7 +278,7 @@ impl Block {
             if length < 0x80 {
                 self.run[at] = length as u8;
             } else {
-                let mut long = Scratch::new();
+                let mut long = HeadBuffer::new();
                 long.varint(length as u64);
                 self.run.splice(at..=at, long.bytes().iter().copied());
             }
@@ -286,8 +286,8 @@ impl Block {
         let (delta, extra) = (Delta::between(self.first, id), usize::from(fields == Fields::Own));
         bytes += int_bytes(0) + int_bytes(delta.ms) + int_bytes(delta.seq) + count_bytes;
         bytes += int_bytes((3 + elements + extra) as i64);
-        self.outline.listpack_bytes += bytes as u32;
-        self.outline.last = id;
+        self.meta.listpack_bytes += bytes as u32;
+        self.meta.last = id;
         match state {
             State::Live => self.set_counts(self.live + 1, self.deleted),
             State::Deleted => self.set_counts(self.live, self.deleted + 1),
@@ -296,7 +296,7 @@ impl Block {
 
     fn set_counts(&mut self, live: u32, deleted: u32) {
         let bytes = |live: u32, deleted: u32| (int_bytes(i64::from(live)) + int_bytes(i64::from(deleted))) as u32;
-        let outline = &mut self.outline;
+        let outline = &mut self.meta;
         outline.listpack_bytes += bytes(live, deleted);
         outline.listpack_bytes -= bytes(outline.live, outline.deleted);
         (outline.live, outline.deleted) = (live, deleted);
@@ -326,10 +326,10 @@ impl Block {
         let mut cursor = at + 1;
         // The log decodes its first live entry without knowing the previous ID, so the arithmetic must wrap.
         let id = match tag >> FLAG_BITS {
-            Step::NEXT => Id::new(before.ms, before.seq.wrapping_add(1)),
-            Step::SEQ => Id::new(before.ms, before.seq.wrapping_add(self.varint(&mut cursor))),
-            Step::MS => Id::new(before.ms.wrapping_add(self.varint(&mut cursor)), 0),
-            Step::MS_SEQ => {
+            IdDelta::NEXT => Id::new(before.ms, before.seq.wrapping_add(1)),
+            IdDelta::SEQ => Id::new(before.ms, before.seq.wrapping_add(self.varint(&mut cursor))),
+            IdDelta::MS => Id::new(before.ms.wrapping_add(self.varint(&mut cursor)), 0),
+            IdDelta::MS_SEQ => {
                 let ms = before.ms.wrapping_add(self.varint(&mut cursor));
                 Id::new(ms, self.varint(&mut cursor))
             }
@@ -432,8 +432,8 @@ impl Block {
     }
 
     /// Iterates over the stored entries, including deleted ones, for serialisation.
-    pub fn stored(&self) -> impl Iterator<Item = Stored<'_>> {
-        self.heads().map(|head| Stored {
+    pub fn stored(&self) -> impl Iterator<Item = StoredEntry<'_>> {
+        self.heads().map(|head| StoredEntry {
             id: head.id,
             state: head.state,
             fields: head.fields,
@@ -504,12 +504,12 @@ impl Delta {
 }
 
 /// A buffer for encoding an entry's head.
-struct Scratch {
+struct HeadBuffer {
     room: [u8; MAX_HEAD],
     len: usize,
 }
 
-impl Scratch {
+impl HeadBuffer {
     #[inline]
     fn new() -> Self {
         Self { room: [0; MAX_HEAD], len: 0 }
@@ -524,18 +524,18 @@ impl Scratch {
     fn push_id(&mut self, before: Id, id: Id, flags: u8) {
         let later = id.ms - before.ms;
         let step = match (later, id.seq) {
-            (0, seq) if seq.wrapping_sub(before.seq) == 1 => Step::NEXT,
-            (0, _) => Step::SEQ,
-            (_, 0) if later <= u64::from(Step::MAX_LATER) => later as u8,
-            (_, 0) => Step::MS,
-            (_, _) => Step::MS_SEQ,
+            (0, seq) if seq.wrapping_sub(before.seq) == 1 => IdDelta::NEXT,
+            (0, _) => IdDelta::SEQ,
+            (_, 0) if later <= u64::from(IdDelta::MAX_LATER) => later as u8,
+            (_, 0) => IdDelta::MS,
+            (_, _) => IdDelta::MS_SEQ,
         };
         self.room[0] = step << FLAG_BITS | flags;
         self.len = 1;
         match step {
-            Step::SEQ => self.varint(id.seq - before.seq),
-            Step::MS => self.varint(later),
-            Step::MS_SEQ => {
+            IdDelta::SEQ => self.varint(id.seq - before.seq),
+            IdDelta::MS => self.varint(later),
+            IdDelta::MS_SEQ => {
                 self.varint(later);
                 self.varint(id.seq);
             }

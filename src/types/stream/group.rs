@@ -16,17 +16,17 @@ use std::sync::Arc;
 
 use super::id::Id;
 use super::log::Log;
-use super::ordered::Ordered;
-use super::sorted::{ItemPosition, Sorted};
+use super::ordered::IdMap;
+use super::sorted::{ItemPosition, SortedList};
 
 /// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
 
 /// A consumer's number within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owner(u32);
+pub struct ConsumerId(u32);
 
-impl Owner {
+impl ConsumerId {
     /// A placeholder for an unknown owner while a group is being loaded.
     pub(super) const NONE: Self = Self(u32::MAX);
 }
@@ -35,7 +35,7 @@ impl Owner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
     pub delivered_ms: i64,
-    pub owner: Owner,
+    pub owner: ConsumerId,
     /// Delivery count. Saturates at `u32::MAX`.
     pub deliveries: u32,
 }
@@ -47,7 +47,7 @@ pub struct Consumer {
     pub seen_ms: i64,
     /// Time at which the consumer last received an entry (Redis 7.2), or -1 if it never did.
     pub active_ms: i64,
-    pending: Ordered<()>,
+    pending: IdMap<()>,
 }
 
 impl Consumer {
@@ -76,17 +76,17 @@ pub struct Group {
     pub last_id: Id,
     /// Number of entries ever added to the stream up to `last_id`, or `None` if unknown.
     pub entries_read: Option<i64>,
-    pending: Ordered<Pending>,
+    pending: IdMap<Pending>,
     /// Consumers, indexed by number.
     consumers: Vec<Option<Arc<Consumer>>>,
-    by_name: Sorted<u32>,
+    by_name: SortedList<u32>,
     vacant: Vec<u32>,
 }
 
 impl Group {
     pub fn new(name: &[u8], last_id: Id, entries_read: Option<i64>) -> Self {
-        let (consumers, by_name, vacant) = (Vec::new(), Sorted::default(), Vec::new());
-        Self { name: name.into(), last_id, entries_read, pending: Ordered::default(), consumers, by_name, vacant }
+        let (consumers, by_name, vacant) = (Vec::new(), SortedList::default(), Vec::new());
+        Self { name: name.into(), last_id, entries_read, pending: IdMap::default(), consumers, by_name, vacant }
     }
 
     #[inline]
@@ -104,7 +104,7 @@ impl Group {
             return Some(log.len() as i64);
         }
         let unread = |read: i64| (log.entries_added() as i64).checked_sub(read).filter(|lag| *lag >= 0);
-        let counted = self.entries_read.filter(|_| !deleted_from(log, self.last_id));
+        let counted = self.entries_read.filter(|_| !has_tombstones_from(log, self.last_id));
         counted.and_then(unread).or_else(|| entries_up_to(log, self.last_id).and_then(unread))
     }
 
@@ -114,7 +114,7 @@ impl Group {
             return;
         }
         // Entries that were trimmed or deleted before the group reached them count as read.
-        let skips_none = self.last_id >= log.first_id() && !deleted_from(log, self.last_id);
+        let skips_none = self.last_id >= log.first_id() && !has_tombstones_from(log, self.last_id);
         match &mut self.entries_read {
             Some(read) if skips_none => *read = read.wrapping_add(1),
             _ if log.entries_added() > 0 => self.entries_read = entries_up_to(log, id),
@@ -124,19 +124,19 @@ impl Group {
     }
 
     /// Finds a consumer by name.
-    pub fn find_consumer(&self, name: &[u8]) -> Option<Owner> {
+    pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerId> {
         let place = self.name_place(name).ok()?;
-        self.by_name.get(place).copied().map(Owner)
+        self.by_name.get(place).copied().map(ConsumerId)
     }
 
     fn name_place(&self, name: &[u8]) -> Result<ItemPosition, ItemPosition> {
-        self.by_name.find(|&number| self.consumer(Owner(number)).map_or(&[][..], Consumer::name).cmp(name))
+        self.by_name.find(|&number| self.consumer(ConsumerId(number)).map_or(&[][..], Consumer::name).cmp(name))
     }
 
     /// Adds a consumer. Returns `None` if the name is taken.
-    pub fn create_consumer(&mut self, name: &[u8], now_ms: i64) -> Option<Owner> {
+    pub fn create_consumer(&mut self, name: &[u8], now_ms: i64) -> Option<ConsumerId> {
         let place = self.name_place(name).err()?;
-        let consumer = Consumer { name: name.into(), seen_ms: now_ms, active_ms: -1, pending: Ordered::default() };
+        let consumer = Consumer { name: name.into(), seen_ms: now_ms, active_ms: -1, pending: IdMap::default() };
         let consumer = Some(Arc::new(consumer));
         let number = match self.vacant.pop() {
             Some(number) => {
@@ -149,7 +149,7 @@ impl Group {
             }
         };
         self.by_name.insert(place, number);
-        Some(Owner(number))
+        Some(ConsumerId(number))
     }
 
     /// Deletes a consumer and its pending entries. Returns their number, or `None` if there is no such consumer.
@@ -167,18 +167,18 @@ impl Group {
                 self.pending.remove(id);
             }
         } else {
-            self.pending.retain(|_, entry| entry.owner != Owner(number));
+            self.pending.retain(|_, entry| entry.owner != ConsumerId(number));
         }
         Some(pending)
     }
 
     #[inline]
-    pub fn consumer(&self, owner: Owner) -> Option<&Consumer> {
+    pub fn consumer(&self, owner: ConsumerId) -> Option<&Consumer> {
         self.consumers.get(owner.0 as usize)?.as_deref()
     }
 
     #[inline]
-    pub fn consumer_mut(&mut self, owner: Owner) -> Option<&mut Consumer> {
+    pub fn consumer_mut(&mut self, owner: ConsumerId) -> Option<&mut Consumer> {
         self.consumers.get_mut(owner.0 as usize)?.as_mut().map(Arc::make_mut)
     }
 
@@ -189,7 +189,7 @@ impl Group {
 
     /// Iterates over the consumers in name order.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> + '_ {
-        self.by_name.iter().filter_map(|&number| self.consumer(Owner(number)))
+        self.by_name.iter().filter_map(|&number| self.consumer(ConsumerId(number)))
     }
 
     /// Returns the number of pending entries.
@@ -199,7 +199,7 @@ impl Group {
     }
 
     /// Returns the lowest and highest pending ID.
-    pub fn pending_edges(&self) -> Option<(Id, Id)> {
+    pub fn pending_bounds(&self) -> Option<(Id, Id)> {
         Some((self.pending.first()?.0, self.pending.last()?.0))
     }
 
@@ -211,7 +211,7 @@ impl Group {
 
     /// Iterates over one consumer's pending entries in `start..=end`.
     #[inline]
-    pub fn pending_of(&self, owner: Owner, start: Id, end: Id) -> impl Iterator<Item = (Id, Pending)> + '_ {
+    pub fn pending_of(&self, owner: ConsumerId, start: Id, end: Id) -> impl Iterator<Item = (Id, Pending)> + '_ {
         let ids = self.consumer(owner).into_iter().flat_map(move |consumer| consumer.pending_ids(start, end));
         ids.filter_map(|id| Some((id, *self.pending.get(id)?)))
     }
@@ -238,7 +238,7 @@ impl Group {
 
     /// Records a first delivery by XREADGROUP. After XGROUP SETID, this resets an existing pending entry.
     #[inline]
-    pub fn deliver(&mut self, id: Id, owner: Owner, now_ms: i64) {
+    pub fn deliver(&mut self, id: Id, owner: ConsumerId, now_ms: i64) {
         self.set_pending(id, Pending { delivered_ms: now_ms, owner, deliveries: 1 });
     }
 
@@ -258,7 +258,7 @@ impl Group {
         true
     }
 
-    fn disown(&mut self, owner: Owner, id: Id) {
+    fn disown(&mut self, owner: ConsumerId, id: Id) {
         if let Some(consumer) = self.consumer_mut(owner) {
             consumer.pending.remove(id);
         }
@@ -268,13 +268,13 @@ impl Group {
     #[must_use]
     pub fn load_pending(&mut self, id: Id, delivered_ms: i64, deliveries: u64) -> bool {
         let deliveries = u32::try_from(deliveries).unwrap_or(u32::MAX);
-        self.pending.insert(id, Pending { delivered_ms, owner: Owner::NONE, deliveries }).is_none()
+        self.pending.insert(id, Pending { delivered_ms, owner: ConsumerId::NONE, deliveries }).is_none()
     }
 
     /// Sets the owner of a loaded pending entry. Returns whether the entry existed and had no owner.
     #[must_use]
-    pub fn load_owner(&mut self, id: Id, owner: Owner) -> bool {
-        let Some(entry) = self.pending.get_mut(id).filter(|entry| entry.owner == Owner::NONE) else { return false };
+    pub fn load_owner(&mut self, id: Id, owner: ConsumerId) -> bool {
+        let Some(entry) = self.pending.get_mut(id).filter(|entry| entry.owner == ConsumerId::NONE) else { return false };
         entry.owner = owner;
         self.consumer_mut(owner).is_some_and(|consumer| consumer.pending.insert(id, ()).is_none())
     }
@@ -299,7 +299,7 @@ impl Group {
     /// Estimates the heap size from a sample of the consumers.
     pub fn heap_bytes(&self) -> usize {
         let consumer = |number: &u32| {
-            let name_bytes = self.consumer(Owner(*number)).map_or(0, |consumer| consumer.name.len());
+            let name_bytes = self.consumer(ConsumerId(*number)).map_or(0, |consumer| consumer.name.len());
             ARC_BYTES + size_of::<Consumer>() + name_bytes
         };
         self.name.len()
@@ -358,7 +358,7 @@ pub fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
 
 /// Returns whether an entry at or after `start` may have been deleted. Equivalent to Redis's
 /// `streamRangeHasTombstones`.
-fn deleted_from(log: &Log, start: Id) -> bool {
+fn has_tombstones_from(log: &Log, start: Id) -> bool {
     let deleted = log.max_deleted_id();
     !log.is_empty() && deleted != Id::MIN && start <= deleted
 }

@@ -139,7 +139,7 @@ impl fmt::Debug for Id {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BoundError {
     /// "Invalid stream ID specified as stream command argument".
-    NoId,
+    InvalidId,
     /// There is no ID beyond the excluded one: "invalid start ID for the interval" or "invalid end ID for the
     /// interval".
     Empty,
@@ -155,7 +155,7 @@ fn parse_bound(text: &[u8], missing_seq: u64) -> Result<(Id, Bound), BoundError>
         [b'(', rest @ ..] if !rest.is_empty() => (Id::parse(rest, missing_seq), Bound::Excluded),
         _ => (Id::parse_or_edge(text, missing_seq), Bound::Included),
     };
-    Ok((id.ok_or(BoundError::NoId)?, bound))
+    Ok((id.ok_or(BoundError::InvalidId)?, bound))
 }
 
 /// The ID argument of XADD.
@@ -226,7 +226,7 @@ fn parse_parts(text: &[u8]) -> Option<(u64, Sequence)> {
 #[inline]
 fn parse_number(text: &[u8]) -> Option<u64> {
     if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
-        return parse_odd_number(text);
+        return parse_with_strtoull_rules(text);
     }
     text.iter().try_fold(0u64, |value, &byte| value.checked_mul(10)?.checked_add(u64::from(byte - b'0')))
 }
@@ -234,7 +234,7 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 /// Parses the other forms that `strtoull` accepts: digits with leading whitespace or a sign. A negative number wraps
 /// around, unless it is a canonical `i64`, which Redis rejects.
 #[cold]
-fn parse_odd_number(text: &[u8]) -> Option<u64> {
+fn parse_with_strtoull_rules(text: &[u8]) -> Option<u64> {
     if crate::types::packed::parse_canonical(text).is_some() {
         return None;
     }
@@ -283,7 +283,7 @@ mod tests {
         assert_eq!(Id::parse_end(b"(0-0"), Err(BoundError::Empty));
         assert_eq!(Id::parse_start(b"(18446744073709551615-18446744073709551615"), Err(BoundError::Empty));
         for wrong in [&b"("[..], b"(-", b"(+", b"((1", b"*"] {
-            assert_eq!(Id::parse_start(wrong), Err(BoundError::NoId));
+            assert_eq!(Id::parse_start(wrong), Err(BoundError::InvalidId));
         }
     }
 

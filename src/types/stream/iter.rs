@@ -5,7 +5,7 @@
 use super::block::{Entry, Head, State};
 use super::id::Id;
 use super::log::{BlockPosition, Log};
-use super::sealed::Opened;
+use super::sealed::OpenedBlock;
 
 /// A lending iterator over entries. Each is valid only until the next call, because its block may be a temporary
 /// decompressed copy.
@@ -22,7 +22,7 @@ pub trait Entries: Sized {
 pub struct Range<'a> {
     log: &'a Log,
     /// The position and contents of the current block.
-    current: Option<(BlockPosition, Opened<'a>)>,
+    current: Option<(BlockPosition, OpenedBlock<'a>)>,
     at: usize,
     before: Id,
     start: Id,
@@ -102,7 +102,7 @@ pub struct RangeReversed<'a> {
     log: &'a Log,
     /// The next block to be read.
     place: Option<BlockPosition>,
-    block: Option<Opened<'a>>,
+    block: Option<OpenedBlock<'a>>,
     /// Whether only the last entry of `block` has been examined.
     unread: bool,
     start: Id,

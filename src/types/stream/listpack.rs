@@ -10,11 +10,11 @@ pub const EMPTY_BYTES: usize = 7;
 
 /// The element sizes from which the back-length takes 2, 3, 4 and 5 bytes. As in Redis, all but the first are one lower
 /// than necessary.
-const BACKWARD_STEPS: [usize; 4] = [128, 16_383, 2_097_151, 268_435_455];
+const BACK_LENGTH_THRESHOLDS: [usize; 4] = [128, 16_383, 2_097_151, 268_435_455];
 
 #[inline]
-fn backward_bytes(entry: usize) -> usize {
-    1 + BACKWARD_STEPS.iter().filter(|&&step| entry >= step).count()
+fn back_length_bytes(entry: usize) -> usize {
+    1 + BACK_LENGTH_THRESHOLDS.iter().filter(|&&step| entry >= step).count()
 }
 
 #[inline]
@@ -47,5 +47,5 @@ pub fn item_bytes(item: Item<'_>) -> usize {
         64..4096 => 2 + text,
         _ => 5 + text,
     };
-    entry + backward_bytes(entry)
+    entry + back_length_bytes(entry)
 }

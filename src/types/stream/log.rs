@@ -17,12 +17,12 @@
 
 use std::sync::Arc;
 
-use super::block::{Block, BlockLimits, Fields, Head, MAX_BLOCK_BYTES, Outline, State};
+use super::block::{Block, BlockLimits, Fields, Head, MAX_BLOCK_BYTES, BlockMeta, State};
 use super::id::{Id, NewId};
 use super::iter::Entries;
-use super::ordered::{Ordered, Position};
-use super::sealed::{Opened, Sealed, plain_bytes};
-use crate::types::lz4::{Attempts, Packing};
+use super::ordered::{IdMap, Position};
+use super::sealed::{OpenedBlock, Sealed, plain_bytes};
+use crate::types::lz4::{CompressionBackoff, Packing};
 use crate::types::packed::Item;
 use crate::types::scratch::with_scratch;
 
@@ -30,7 +30,7 @@ use crate::types::scratch::with_scratch;
 const PLAIN_BLOCKS: usize = if cfg!(test) { 2 } else { 16 };
 
 /// Upper limit on a new block's initial capacity, which is otherwise the size of the previous block.
-const MAX_FORESEEN_BYTES: usize = 4096;
+const MAX_INITIAL_BLOCK_BYTES: usize = 4096;
 
 /// Maximum elements per entry: more than any real entry needs, and few enough that block lengths cannot overflow.
 const MAX_ELEMENTS: usize = MAX_BLOCK_BYTES / 16;
@@ -81,11 +81,11 @@ pub struct Log {
     last_id: Id,
     max_deleted_id: Id,
     first_at: usize,
-    pub(super) sealed: Ordered<Sealed>,
+    pub(super) sealed: IdMap<Sealed>,
     tail: Option<Arc<Block>>,
     /// Heap size of the sealed blocks.
     sealed_bytes: usize,
-    attempts: Attempts,
+    compression_backoff: CompressionBackoff,
     /// First ID of the block most recently decompressed for a change. It is recompressed when another one is
     /// decompressed.
     changed: Option<Id>,
@@ -140,13 +140,13 @@ impl Log {
     }
 
     /// Iterates over the blocks whose first ID is at least `id`.
-    pub fn blocks_from(&self, id: Id) -> impl Iterator<Item = Opened<'_>> {
+    pub fn blocks_from(&self, id: Id) -> impl Iterator<Item = OpenedBlock<'_>> {
         self.places_from(id).filter_map(|place| self.block(place))
     }
 
     /// Iterates over the metadata of the blocks whose first ID is at least `id`, without decompressing them.
-    pub fn outlines_from(&self, id: Id) -> impl Iterator<Item = &Outline> {
-        self.places_from(id).filter_map(|place| self.outline(place))
+    pub fn block_metas_from(&self, id: Id) -> impl Iterator<Item = &BlockMeta> {
+        self.places_from(id).filter_map(|place| self.block_meta(place))
     }
 
     /// Iterates over the first IDs of the blocks, reading only the index and the tail.
@@ -159,13 +159,13 @@ impl Log {
         let sealed = self.sealed.ceiling(id);
         let first = if self.sealed.at(sealed).is_some() { Some(BlockPosition::Sealed(sealed)) } else { self.back() };
         let places = std::iter::successors(first, |place| self.next_place(*place));
-        places.skip_while(move |place| self.outline(*place).is_some_and(|block| block.first() < id))
+        places.skip_while(move |place| self.block_meta(*place).is_some_and(|block| block.first() < id))
     }
 
     /// Returns the first block's ID, or the maximum ID if there is none. Replicas receive it in place of an approximate
     /// MINID.
     pub fn first_block_id(&self) -> Id {
-        self.front().and_then(|place| self.outline(place)).map_or(Id::MAX, Outline::first)
+        self.front().and_then(|place| self.block_meta(place)).map_or(Id::MAX, BlockMeta::first)
     }
 
     /// Returns the last entry's ID.
@@ -222,7 +222,7 @@ impl Log {
         let full = self.tail.as_ref().is_none_or(|tail| tail.is_full(text_bytes, limits));
         if full {
             let capacity =
-                self.tail.as_ref().map_or(0, |tail| (tail.run().len() + tail.run().len() / 32).min(MAX_FORESEEN_BYTES));
+                self.tail.as_ref().map_or(0, |tail| (tail.run().len() + tail.run().len() / 32).min(MAX_INITIAL_BLOCK_BYTES));
             let names = names.map(Item::of);
             self.push_block(Block::new(id, names, capacity));
         }
@@ -239,13 +239,13 @@ impl Log {
             }
             self.sealed_bytes += plain_bytes(&full);
             self.sealed.insert(full.first(), Sealed::Plain(full));
-            self.compress_behind();
+            self.compress_cold_block();
         }
     }
 
     /// Compresses the sealed block that has just dropped out of the last [`PLAIN_BLOCKS`].
-    fn compress_behind(&mut self) {
-        if self.sealed.len() <= PLAIN_BLOCKS + 1 || self.attempts.next() == Packing::Plain {
+    fn compress_cold_block(&mut self) {
+        if self.sealed.len() <= PLAIN_BLOCKS + 1 || self.compression_backoff.next() == Packing::Plain {
             return;
         }
         let last = self.sealed.last_position();
@@ -254,7 +254,7 @@ impl Log {
             return;
         };
         let became = if self.compress(position) { Packing::Compressed } else { Packing::Plain };
-        self.attempts.learn(became);
+        self.compression_backoff.record_result(became);
     }
 
     /// Compresses a sealed block if that saves memory. Returns whether it is compressed afterwards.
@@ -267,7 +267,7 @@ impl Log {
     }
 
     /// Decompresses a block permanently.
-    fn open_for_good(&mut self, position: Position) {
+    fn decompress_permanently(&mut self, position: Position) {
         if self.sealed.at(position).is_some_and(|(_, block)| block.is_compressed())
             && let Some(block) = self.sealed.value_mut(position)
         {
@@ -354,7 +354,7 @@ impl Log {
 
     fn find(&self, id: Id) -> Option<(BlockPosition, Head)> {
         let place = self.seek(id)?;
-        self.outline(place).filter(|block| id <= block.last())?;
+        self.block_meta(place).filter(|block| id <= block.last())?;
         Some((place, self.block(place)?.find(id)?))
     }
 
@@ -363,7 +363,7 @@ impl Log {
         let Some((place, head)) = self.find(id) else { return false };
         self.length -= 1;
         let mut from = Some(head);
-        if self.outline(place).is_some_and(|block| block.live() == 1) {
+        if self.block_meta(place).is_some_and(|block| block.live() == 1) {
             self.remove_block(place);
             from = None;
         } else {
@@ -383,7 +383,7 @@ impl Log {
     pub fn trim(&mut self, keep: Keep, precision: Precision) -> u64 {
         let mut trimmed = 0;
         while let Some(place) = self.front()
-            && let Some(front) = self.outline(place)
+            && let Some(front) = self.block_meta(place)
         {
             let entries = u64::from(front.live());
             let whole = match keep {
@@ -421,7 +421,7 @@ impl Log {
                 Keep::Last(entries) => self.length <= entries,
                 Keep::From(id) => head.id >= id,
             };
-            let last = self.outline(place).is_none_or(|block| block.live() == 1);
+            let last = self.block_meta(place).is_none_or(|block| block.live() == 1);
             if done {
                 break;
             }
@@ -444,7 +444,7 @@ impl Log {
     /// Updates `first_id` and `first_at` to the first block's first live entry, searching after `from` or from the
     /// start.
     fn find_first(&mut self, from: Option<Head>) {
-        self.open_for_good(Position::FIRST);
+        self.decompress_permanently(Position::FIRST);
         let first = self.front().and_then(|place| self.block(place)).and_then(|block| {
             let (mut at, mut before) = from.map_or_else(|| block.start(), |head| (head.end, head.id));
             loop {
@@ -510,18 +510,18 @@ impl Log {
     }
 
     #[inline]
-    fn outline(&self, place: BlockPosition) -> Option<&Outline> {
+    fn block_meta(&self, place: BlockPosition) -> Option<&BlockMeta> {
         match place {
-            BlockPosition::Sealed(position) => self.sealed.at(position).map(|(_, block)| block.outline()),
-            BlockPosition::Tail => self.tail.as_deref().map(Block::outline),
+            BlockPosition::Sealed(position) => self.sealed.at(position).map(|(_, block)| block.meta()),
+            BlockPosition::Tail => self.tail.as_deref().map(Block::meta),
         }
     }
 
     #[inline]
-    pub(super) fn block(&self, place: BlockPosition) -> Option<Opened<'_>> {
+    pub(super) fn block(&self, place: BlockPosition) -> Option<OpenedBlock<'_>> {
         match place {
             BlockPosition::Sealed(position) => self.sealed.at(position).map(|(_, block)| block.open()),
-            BlockPosition::Tail => self.tail.as_deref().map(Opened::Stored),
+            BlockPosition::Tail => self.tail.as_deref().map(OpenedBlock::Stored),
         }
     }
 
@@ -563,7 +563,7 @@ impl Log {
         while freed < budget
             && let Some(block) = self.take_last_sealed()
         {
-            freed += block.outline().live() as usize + 1;
+            freed += block.meta().live() as usize + 1;
         }
         freed
     }

@@ -30,29 +30,29 @@ mod sorted;
 pub(crate) mod tests;
 
 pub use block::{BlockLimits, Entry, EntryFields};
-pub use group::{Consumer, Group, Owner, Pending, entries_up_to};
+pub use group::{Consumer, Group, ConsumerId, Pending, entries_up_to};
 pub use id::{BoundError, Id, MAX_ID_TEXT, NewId};
 pub use iter::{Entries, Range, RangeReversed};
 pub use log::{AppendError, Keep, Log, Precision, SetIdError};
 
 /// Block internals, for serialising and loading streams.
 pub mod load {
-    pub use super::block::{Block, Delta, Fields, State, Stored, flags, read_flags};
-    pub use super::sealed::Opened;
+    pub use super::block::{Block, Delta, Fields, State, StoredEntry, flags, read_flags};
+    pub use super::sealed::OpenedBlock;
 }
 
 use std::mem::size_of;
 use std::sync::Arc;
 
 use block::Block;
-use sorted::{ItemPosition, Sorted};
+use sorted::{ItemPosition, SortedList};
 
 /// A stream with its consumer groups.
 #[derive(Clone, Default)]
 pub struct Stream {
     log: Log,
     /// Consumer groups in name order.
-    groups: Sorted<Arc<Group>>,
+    groups: SortedList<Arc<Group>>,
 }
 
 impl Stream {
@@ -137,7 +137,7 @@ impl Stream {
     /// Removes a group, and returns it wrapped in an otherwise empty stream so that it can be freed lazily.
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Stream> {
         let group = self.groups.remove(self.place(name).ok()?)?;
-        Some(Stream { log: Log::default(), groups: Sorted::of(group) })
+        Some(Stream { log: Log::default(), groups: SortedList::of(group) })
     }
 
     /// Frees about `budget` entries, including pending ones, and returns whether more remain. The stream is unusable

@@ -18,25 +18,25 @@ use std::sync::Arc;
 use super::id::Id;
 
 /// Maximum entries per leaf. Small in tests, so that leaves split and join.
-pub const LEAF: usize = if cfg!(test) { 8 } else { 128 };
-const SPARSE: usize = LEAF / 4;
-const JOINED: usize = LEAF / 4 * 3;
+pub const MAX_LEAF_LEN: usize = if cfg!(test) { 8 } else { 128 };
+const SPARSE_LEAF_LEN: usize = MAX_LEAF_LEN / 4;
+const MAX_JOINED_LEN: usize = MAX_LEAF_LEN / 4 * 3;
 
 /// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
 
 #[derive(Clone)]
-pub struct Ordered<V> {
-    leaves: VecDeque<Top<V>>,
+pub struct IdMap<V> {
+    leaves: VecDeque<LeafRef<V>>,
     len: usize,
 }
 
-struct Top<V> {
+struct LeafRef<V> {
     first: Id,
     leaf: Arc<Leaf<V>>,
 }
 
-impl<V> Clone for Top<V> {
+impl<V> Clone for LeafRef<V> {
     fn clone(&self) -> Self {
         Self { first: self.first, leaf: Arc::clone(&self.leaf) }
     }
@@ -57,7 +57,7 @@ impl<V> Leaf<V> {
 impl<V: Clone> Clone for Leaf<V> {
     fn clone(&self) -> Self {
         // Use a power of two, as pushing does, so that the capacity never grows beyond the maximum leaf length.
-        let mut copy = Self::with_capacity(self.ids.len().next_power_of_two().min(LEAF));
+        let mut copy = Self::with_capacity(self.ids.len().next_power_of_two().min(MAX_LEAF_LEN));
         copy.ids.extend_from_slice(&self.ids);
         copy.values.extend_from_slice(&self.values);
         copy
@@ -75,13 +75,13 @@ impl Position {
     pub const FIRST: Self = Self { leaf: 0, slot: 0 };
 }
 
-impl<V> Default for Ordered<V> {
+impl<V> Default for IdMap<V> {
     fn default() -> Self {
         Self { leaves: VecDeque::new(), len: 0 }
     }
 }
 
-impl<V: Clone> Ordered<V> {
+impl<V: Clone> IdMap<V> {
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -197,7 +197,7 @@ impl<V: Clone> Ordered<V> {
     fn push(&mut self, id: Id, value: V) {
         self.len += 1;
         if let Some(top) = self.leaves.back_mut()
-            && top.leaf.ids.len() < LEAF
+            && top.leaf.ids.len() < MAX_LEAF_LEN
         {
             let leaf = Arc::make_mut(&mut top.leaf);
             leaf.ids.push(id);
@@ -205,10 +205,10 @@ impl<V: Clone> Ordered<V> {
             return;
         }
         // The first leaf starts small. Later ones are likely to fill up.
-        let mut leaf = Leaf::with_capacity(if self.leaves.is_empty() { 1 } else { LEAF });
+        let mut leaf = Leaf::with_capacity(if self.leaves.is_empty() { 1 } else { MAX_LEAF_LEN });
         leaf.ids.push(id);
         leaf.values.push(value);
-        self.leaves.push_back(Top { first: id, leaf: Arc::new(leaf) });
+        self.leaves.push_back(LeafRef { first: id, leaf: Arc::new(leaf) });
     }
 
     fn insert_within(&mut self, id: Id, value: V) -> Option<V> {
@@ -220,7 +220,7 @@ impl<V: Clone> Ordered<V> {
             }
             Err(slot) => slot,
         };
-        if self.leaves[at].leaf.ids.len() >= LEAF {
+        if self.leaves[at].leaf.ids.len() >= MAX_LEAF_LEN {
             self.split(at);
             let left = self.leaves[at].leaf.ids.len();
             if slot > left {
@@ -239,10 +239,10 @@ impl<V: Clone> Ordered<V> {
 
     fn split(&mut self, at: usize) {
         let leaf = Arc::make_mut(&mut self.leaves[at].leaf);
-        let mut right = Leaf::with_capacity(LEAF);
-        right.ids.extend(leaf.ids.drain(LEAF / 2..));
-        right.values.extend(leaf.values.drain(LEAF / 2..));
-        self.leaves.insert(at + 1, Top { first: right.ids[0], leaf: Arc::new(right) });
+        let mut right = Leaf::with_capacity(MAX_LEAF_LEN);
+        right.ids.extend(leaf.ids.drain(MAX_LEAF_LEN / 2..));
+        right.values.extend(leaf.values.drain(MAX_LEAF_LEN / 2..));
+        self.leaves.insert(at + 1, LeafRef { first: right.ids[0], leaf: Arc::new(right) });
     }
 
     #[inline]
@@ -270,7 +270,7 @@ impl<V: Clone> Ordered<V> {
             None => drop(self.leaves.remove(at)),
             Some(&first) => {
                 top.first = first;
-                if leaf.ids.len() < SPARSE {
+                if leaf.ids.len() < SPARSE_LEAF_LEN {
                     self.join(at);
                 }
             }
@@ -280,10 +280,10 @@ impl<V: Clone> Ordered<V> {
 
     /// Joins a sparse leaf with a neighbour if both are small enough.
     fn join(&mut self, at: usize) {
-        let len = |at: usize| self.leaves.get(at).map_or(LEAF, |top| top.leaf.ids.len());
-        let left = if len(at) + len(at + 1) <= JOINED {
+        let len = |at: usize| self.leaves.get(at).map_or(MAX_LEAF_LEN, |top| top.leaf.ids.len());
+        let left = if len(at) + len(at + 1) <= MAX_JOINED_LEN {
             at
-        } else if at > 0 && len(at - 1) + len(at) <= JOINED {
+        } else if at > 0 && len(at - 1) + len(at) <= MAX_JOINED_LEN {
             at - 1
         } else {
             return;
@@ -309,7 +309,7 @@ impl<V: Clone> Ordered<V> {
             }
             kept.len += top.leaf.ids.len();
             match kept.leaves.back_mut() {
-                Some(last) if last.leaf.ids.len() + top.leaf.ids.len() <= JOINED => append(last, top),
+                Some(last) if last.leaf.ids.len() + top.leaf.ids.len() <= MAX_JOINED_LEN => append(last, top),
                 Some(_) | None => kept.leaves.push_back(top),
             }
         }
@@ -352,9 +352,9 @@ impl<V: Clone> Ordered<V> {
         let entry = size_of::<Id>() + size_of::<V>();
         let entries = match (self.leaves.len(), self.leaves.front()) {
             (1, Some(top)) => top.leaf.ids.capacity(),
-            (leaves, _) => leaves * LEAF,
+            (leaves, _) => leaves * MAX_LEAF_LEN,
         };
-        self.leaves.capacity() * size_of::<Top<V>>()
+        self.leaves.capacity() * size_of::<LeafRef<V>>()
             + self.leaves.len() * (ARC_BYTES + size_of::<Leaf<V>>())
             + entries * entry
     }
@@ -364,7 +364,7 @@ impl<V: Clone> Ordered<V> {
         let mut last = None;
         let mut len = 0;
         for top in &self.leaves {
-            assert!(!top.leaf.ids.is_empty() && top.leaf.ids.len() <= LEAF && top.leaf.ids.capacity() <= LEAF);
+            assert!(!top.leaf.ids.is_empty() && top.leaf.ids.len() <= MAX_LEAF_LEN && top.leaf.ids.capacity() <= MAX_LEAF_LEN);
             assert_eq!(top.leaf.ids.len(), top.leaf.values.len());
             assert_eq!(top.first, top.leaf.ids[0]);
             for &id in &top.leaf.ids {
@@ -377,11 +377,11 @@ impl<V: Clone> Ordered<V> {
     }
 }
 
-fn append<V: Clone>(left: &mut Top<V>, right: Top<V>) {
+fn append<V: Clone>(left: &mut LeafRef<V>, right: LeafRef<V>) {
     let leaf = Arc::make_mut(&mut left.leaf);
     let together = leaf.ids.len() + right.leaf.ids.len();
     if leaf.ids.capacity() < together {
-        let more = LEAF - leaf.ids.len();
+        let more = MAX_LEAF_LEN - leaf.ids.len();
         leaf.ids.reserve_exact(more);
         leaf.values.reserve_exact(more);
     }
@@ -399,7 +399,7 @@ fn append<V: Clone>(left: &mut Top<V>, right: Top<V>) {
 
 /// The iterator returned by [`IdMap::range`].
 pub struct Range<'a, V> {
-    map: &'a Ordered<V>,
+    map: &'a IdMap<V>,
     position: Position,
     end: Id,
 }
@@ -457,7 +457,7 @@ mod tests {
         Id::new(key / 3, key % 3)
     }
 
-    fn same(map: &Ordered<u32>, model: &BTreeMap<Id, u32>) {
+    fn same(map: &IdMap<u32>, model: &BTreeMap<Id, u32>) {
         map.check();
         assert_eq!(map.len(), model.len());
         let all: Vec<_> = map.range(Id::MIN, Id::MAX).map(|(id, &value)| (id, value)).collect();
@@ -467,8 +467,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(150))]
         #[test]
-        fn as_a_btree_map(ops in ops(), probe in 0..100u64) {
-            let (mut map, mut model) = (Ordered::default(), BTreeMap::new());
+        fn behaves_as_a_btree_map(ops in ops(), probe in 0..100u64) {
+            let (mut map, mut model) = (IdMap::default(), BTreeMap::new());
             let (mut other, mut other_model) = (map.clone(), model.clone());
             for op in ops {
                 match op {

@@ -4,7 +4,7 @@ use std::mem::size_of;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::block::{Block, Outline};
+use super::block::{Block, BlockMeta};
 use crate::types::lz4::{Lz4, decompress};
 
 /// Size of an `Arc`'s reference counts.
@@ -19,44 +19,44 @@ pub enum Sealed {
 
 /// A block whose run is compressed.
 pub struct Compressed {
-    outline: Outline,
+    meta: BlockMeta,
     run_bytes: usize,
     data: Box<[u8]>,
 }
 
 /// A block opened for reading.
-pub enum Opened<'a> {
+pub enum OpenedBlock<'a> {
     Stored(&'a Block),
     /// A temporary decompressed copy.
     Unpacked(Block),
 }
 
-impl Deref for Opened<'_> {
+impl Deref for OpenedBlock<'_> {
     type Target = Block;
 
     #[inline]
     fn deref(&self) -> &Block {
         match self {
-            Opened::Stored(block) => block,
-            Opened::Unpacked(block) => block,
+            OpenedBlock::Stored(block) => block,
+            OpenedBlock::Unpacked(block) => block,
         }
     }
 }
 
 impl Sealed {
     #[inline]
-    pub fn outline(&self) -> &Outline {
+    pub fn meta(&self) -> &BlockMeta {
         match self {
-            Sealed::Plain(block) => block.outline(),
-            Sealed::Compressed(block) => &block.outline,
+            Sealed::Plain(block) => block.meta(),
+            Sealed::Compressed(block) => &block.meta,
         }
     }
 
     #[inline]
-    pub fn open(&self) -> Opened<'_> {
+    pub fn open(&self) -> OpenedBlock<'_> {
         match self {
-            Sealed::Plain(block) => Opened::Stored(block),
-            Sealed::Compressed(block) => Opened::Unpacked(block.unpack()),
+            Sealed::Plain(block) => OpenedBlock::Stored(block),
+            Sealed::Compressed(block) => OpenedBlock::Unpacked(block.unpack()),
         }
     }
 
@@ -82,7 +82,7 @@ impl Sealed {
     pub fn compress(&mut self, lz4: &mut Lz4) -> bool {
         let Sealed::Plain(block) = self else { return true };
         let Some(data) = lz4.compress(block.run()) else { return false };
-        let compressed = Compressed { outline: *block.outline(), run_bytes: block.run().len(), data: data.into() };
+        let compressed = Compressed { meta: *block.meta(), run_bytes: block.run().len(), data: data.into() };
         *self = Sealed::Compressed(Arc::new(compressed));
         true
     }
@@ -105,7 +105,7 @@ impl Compressed {
     fn unpack(&self) -> Block {
         let mut run = Vec::new();
         decompress(&self.data, self.run_bytes, &mut run);
-        Block::of_parts(self.outline, run)
+        Block::from_parts(self.meta, run)
     }
 }
 

@@ -12,14 +12,14 @@
 use std::cmp::Ordering;
 
 /// Maximum items per leaf.
-const LEAF: usize = 512;
+const MAX_LEAF_LEN: usize = 512;
 /// Maximum leaves that [`SortedList::sample`] reads.
 const SAMPLED_LEAVES: usize = 8;
 /// Maximum items that [`SortedList::sample`] returns.
 const SAMPLES: usize = 64;
 
 #[derive(Clone, Debug)]
-pub struct Sorted<T> {
+pub struct SortedList<T> {
     leaves: Vec<Vec<T>>,
     len: usize,
 }
@@ -31,13 +31,13 @@ pub struct ItemPosition {
     slot: usize,
 }
 
-impl<T> Default for Sorted<T> {
+impl<T> Default for SortedList<T> {
     fn default() -> Self {
         Self { leaves: Vec::new(), len: 0 }
     }
 }
 
-impl<T> Sorted<T> {
+impl<T> SortedList<T> {
     /// Creates a list with one item.
     pub fn of(item: T) -> Self {
         Self { leaves: vec![vec![item]], len: 1 }
@@ -83,7 +83,7 @@ impl<T> Sorted<T> {
         let Some(leaf) = self.leaves.get_mut(at) else {
             return self.leaves.push(vec![item]);
         };
-        if leaf.len() < LEAF {
+        if leaf.len() < MAX_LEAF_LEN {
             return leaf.insert(slot, item);
         }
         let right = if is_last && slot == leaf.len() {
@@ -141,7 +141,7 @@ impl<T> Sorted<T> {
 
     #[cfg(test)]
     pub fn check(&self) {
-        assert!(self.leaves.iter().all(|leaf| (1..=LEAF).contains(&leaf.len())));
+        assert!(self.leaves.iter().all(|leaf| (1..=MAX_LEAF_LEN).contains(&leaf.len())));
         assert_eq!(self.iter().count(), self.len);
     }
 }
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn is_a_sorted_list() {
-        let (mut list, mut model) = (Sorted::default(), BTreeSet::new());
+        let (mut list, mut model) = (SortedList::default(), BTreeSet::new());
         let mut state = 7u64;
         for round in 0..60_000 {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -180,9 +180,9 @@ mod tests {
 
     /// Inserts each item at the front. A plain vector would shift all items each time and take minutes.
     #[test]
-    fn no_order_of_arrival_takes_long() {
+    fn descending_insertion_is_fast() {
         const ITEMS: u32 = 1_500_000;
-        let mut list = Sorted::default();
+        let mut list = SortedList::default();
         for item in (0..ITEMS).rev() {
             let place = list.find(|other: &u32| other.cmp(&item)).expect_err("a new one");
             list.insert(place, item);
@@ -192,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn estimates_look_at_a_few() {
+    fn size_estimates_sample_few_items() {
         for len in [0, 1, 60, 1000, 100_000] {
-            let mut list = Sorted::default();
+            let mut list = SortedList::default();
             for item in 0..len {
                 let place = list.find(|other: &usize| other.cmp(&item)).expect_err("a new one");
                 list.insert(place, item);

@@ -275,7 +275,7 @@ pub(crate) fn texts_of(entry: &Entry<'_>) -> Texts {
 /// Converts a stream's contents to a model.
 pub(crate) fn model_of(stream: &Stream) -> Model {
     let group = |group: &Group| {
-        let owner = |owner: Owner| group.consumer(owner).unwrap().name().to_vec();
+        let owner = |owner: ConsumerId| group.consumer(owner).unwrap().name().to_vec();
         let pending = group.pending(Id::MIN, Id::MAX);
         ModelGroup {
             last_id: group.last_id,
@@ -331,7 +331,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(120))]
 
     #[test]
-    fn as_the_model(ops in proptest::collection::vec(op(), 0..250), probes in proptest::collection::vec((0..300usize, 0..4u64), 8)) {
+    fn behaves_as_the_model(ops in proptest::collection::vec(op(), 0..250), probes in proptest::collection::vec((0..300usize, 0..4u64), 8)) {
         let (mut stream, mut model) = (Stream::new(), Model::default());
         let (mut other, mut other_model) = (stream.clone(), model.clone());
         for op in &ops {
@@ -375,7 +375,7 @@ pub(crate) fn with_entries(count: u64) -> Stream {
 }
 
 #[test]
-fn lag_as_redis_tells_it() {
+fn lag_matches_redis() {
     let mut stream = with_entries(10);
     stream.create_group(b"g", Id::MIN, None);
     let lag = |stream: &Stream| stream.group(b"g").unwrap().lag(stream.log());
@@ -432,7 +432,7 @@ fn a_lower_last_id_leaves_no_deleted_entries_above() {
 }
 
 #[test]
-fn ids_end() {
+fn ids_can_be_exhausted() {
     let mut stream = Stream::new();
     let fields = [(&b"field"[..], &b"value"[..])];
     let mut add = |new| stream.log_mut().append(new, 0, fields.into_iter(), LIMITS);
@@ -462,7 +462,7 @@ fn wide_entries() {
 }
 
 #[test]
-fn streams_move_between_cores() {
+fn streams_are_send_and_sync() {
     fn movable<T: Send + Sync>() {}
     movable::<Stream>();
 }
@@ -495,7 +495,7 @@ fn blocks_between_the_first_and_the_last_are_compressed() {
 }
 
 #[test]
-fn a_clone_keeps_what_the_stream_compresses_and_opens() {
+fn a_clone_is_unaffected_by_compression_and_decompression() {
     let mut stream = with_entries(60);
     let model = model_of(&stream);
     let copy = stream.clone();

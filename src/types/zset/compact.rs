@@ -199,7 +199,7 @@ pub fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> Change 
 pub enum Update {
     Done(Change),
     /// Adding the name would exceed the limits, so the set must be converted to the full encoding.
-    TooMuch,
+    NeedsFull,
 }
 
 /// Sets the score of `name` to what `decide` returns for the current score. `None` or an equal score changes nothing.
@@ -223,7 +223,7 @@ pub fn update(
     }
     match decide(old) {
         None => Update::Done(Change::None(old)),
-        Some(_) if old.is_none() && !limits.admit(len + 1, name) => Update::TooMuch,
+        Some(_) if old.is_none() && !limits.admit(len + 1, name) => Update::NeedsFull,
         Some(score) => Update::Done(insert(run, score, name, out)),
     }
 }
@@ -248,33 +248,33 @@ pub fn remove_range(run: &[u8], ranks: Range<usize>, out: &mut Vec<u8>) -> usize
 
 /// Returns the ranks of the entries between two scores.
 pub fn score_range(run: &[u8], min: ScoreBound, max: ScoreBound) -> Range<usize> {
-    range(run, |entry| min.admits_from_below(entry.score), |entry| max.admits_from_above(entry.score))
+    range(run, |entry| min.allows_as_min(entry.score), |entry| max.allows_as_max(entry.score))
 }
 
 /// Returns the ranks of the entries between two names. All scores should be equal. If they are not, the result matches
 /// Redis, which checks the first and last entry and then scans upwards.
 pub fn lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
-    if !ends_admit(run, min, max) {
+    if !overlaps_lex_range(run, min, max) {
         return 0..0;
     }
     range(
         run,
-        |entry| entry.with_name(|name| min.admits_from_below(name)),
-        |entry| entry.with_name(|name| max.admits_from_above(name)),
+        |entry| entry.with_name(|name| min.allows_as_min(name)),
+        |entry| entry.with_name(|name| max.allows_as_max(name)),
     )
 }
 
 /// Like [`lex_range`], but matches Redis's result for a reversed range, which scans downwards.
-pub fn lex_range_from_above(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
-    if !ends_admit(run, min, max) {
+pub fn lex_range_reversed(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
+    if !overlaps_lex_range(run, min, max) {
         return 0..0;
     }
     let (mut start, mut found) = (0, 0..0);
     for (rank, entry) in entries(run).enumerate() {
-        if !entry.with_name(|name| min.admits_from_below(name)) {
+        if !entry.with_name(|name| min.allows_as_min(name)) {
             start = rank + 1;
         }
-        if entry.with_name(|name| max.admits_from_above(name)) {
+        if entry.with_name(|name| max.allows_as_max(name)) {
             found = start..rank + 1;
         }
     }
@@ -282,11 +282,11 @@ pub fn lex_range_from_above(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) ->
 }
 
 /// Returns whether the last name satisfies `min` and the first satisfies `max`.
-fn ends_admit(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> bool {
+fn overlaps_lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> bool {
     let mut walk = entries(run);
     let Some(first) = walk.next() else { return false };
     let last = walk.last().unwrap_or(first);
-    last.with_name(|name| min.admits_from_below(name)) && first.with_name(|name| max.admits_from_above(name))
+    last.with_name(|name| min.allows_as_min(name)) && first.with_name(|name| max.allows_as_max(name))
 }
 
 /// Returns the ranks from the first entry that satisfies `min` up to, but excluding, the next that fails `max`.

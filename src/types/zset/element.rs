@@ -101,7 +101,7 @@ impl Scored {
     }
 
     /// Returns whether this is the only handle. With `&mut self`, that stays true until the borrow ends.
-    pub fn is_alone(&mut self) -> bool {
+    pub fn is_unique(&mut self) -> bool {
         // Acquire: reads by former owners must happen before the writes that follow.
         self.count().load(Ordering::Acquire) == 1
     }
@@ -121,7 +121,7 @@ impl Scored {
 
     /// Changes the score in place if this is the only handle. Returns whether it did.
     pub fn try_set_score(&mut self, score: f64) -> bool {
-        let alone = self.is_alone();
+        let alone = self.is_unique();
         if alone {
             // SAFETY: this is the only `Scored` of the allocation, it is borrowed mutably, and references borrow from a
             // `Scored`.

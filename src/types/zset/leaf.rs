@@ -93,7 +93,7 @@ struct Frame {
 enum FramePosition {
     Before,
     At(u16),
-    Behind,
+    After,
 }
 
 impl Frame {
@@ -128,7 +128,7 @@ impl Frame {
             });
             match order {
                 Ordering::Less => return FramePosition::Before,
-                Ordering::Greater => return FramePosition::Behind,
+                Ordering::Greater => return FramePosition::After,
                 Ordering::Equal => {}
             }
         }
@@ -140,7 +140,7 @@ impl Frame {
         let base = Key::from(self.base_score) << 64 | Key::from(self.base_name);
         match key.checked_sub(base) {
             None => FramePosition::Before,
-            Some(above) => u16::try_from(above >> self.shift).map_or(FramePosition::Behind, FramePosition::At),
+            Some(above) => u16::try_from(above >> self.shift).map_or(FramePosition::After, FramePosition::At),
         }
     }
 
@@ -149,7 +149,7 @@ impl Frame {
     fn digest(&self, element: ElementRef<'_>) -> u16 {
         match self.place_of_key(key(score_key(element.score()), &element.name()[self.skip as usize..])) {
             FramePosition::At(digest) => digest,
-            FramePosition::Before | FramePosition::Behind => unreachable!("an element outside of its leaf's frame"),
+            FramePosition::Before | FramePosition::After => unreachable!("an element outside of its leaf's frame"),
         }
     }
 }
@@ -190,7 +190,7 @@ impl Leaf {
     fn of(parts: [&[Slot]; 2]) -> Arc<Self> {
         let len = parts[0].len() + parts[1].len();
         let mut leaf = allocate((len + SPARE).min(MAX_LEN));
-        let new = own(&mut leaf);
+        let new = make_mut(&mut leaf);
         new.slots[..parts[0].len()].copy_from_slice(parts[0]);
         new.slots[parts[0].len()..len].copy_from_slice(parts[1]);
         new.len = len as u8;
@@ -248,7 +248,7 @@ impl Leaf {
         self.prefetch_digests();
         let digest = match self.frame.place(probe, || self.element(first)) {
             FramePosition::Before => return 0,
-            FramePosition::Behind => return live.len(),
+            FramePosition::After => return live.len(),
             FramePosition::At(digest) => digest,
         };
         let from = live.partition_point(|slot| slot.digest() < digest);
@@ -273,7 +273,7 @@ impl Leaf {
         if len == leaf.slots.len() {
             *leaf = leaf.copy(len + 1);
         }
-        let leaf = own(leaf);
+        let leaf = make_mut(leaf);
         let place = if len == 0 {
             FramePosition::Before
         } else {
@@ -281,7 +281,7 @@ impl Leaf {
         };
         let (digest, fits) = match place {
             FramePosition::At(digest) => (digest, true),
-            FramePosition::Before | FramePosition::Behind => (0, false),
+            FramePosition::Before | FramePosition::After => (0, false),
         };
         leaf.slots.copy_within(at..len, at + 1);
         leaf.slots[at] = Slot::new(element, digest);
@@ -296,7 +296,7 @@ impl Leaf {
     /// # Safety
     /// The same as for [`Leaf::insert`]. In addition, `element` has the score and name of the element at `at`.
     pub unsafe fn readdress(leaf: &mut Arc<Self>, at: usize, element: ElementRef<'_>) {
-        let slot = &mut own(leaf).slots[at];
+        let slot = &mut make_mut(leaf).slots[at];
         *slot = Slot::new(element, slot.digest());
     }
 
@@ -312,7 +312,7 @@ impl Leaf {
     /// Removes a range of elements. `leaf` is replaced if it is shared or much larger than needed.
     pub fn remove(leaf: &mut Arc<Self>, range: Range<usize>) {
         let left = leaf.len() - range.len();
-        let new = own(leaf);
+        let new = make_mut(leaf);
         new.slots.copy_within(range.end..usize::from(new.len), range.start);
         new.len = left as u8;
         if left * 2 < new.slots.len() && left + SPARE < new.slots.len() {
@@ -335,7 +335,7 @@ impl Leaf {
     /// Returns a copy with room for `capacity` elements.
     fn copy(&self, capacity: usize) -> Arc<Self> {
         let mut copy = allocate(capacity);
-        let new = own(&mut copy);
+        let new = make_mut(&mut copy);
         new.frame = self.frame;
         new.len = self.len;
         new.slots[..self.len()].copy_from_slice(self.live());
@@ -357,7 +357,7 @@ impl Leaf {
 }
 
 /// Returns the leaf for writing, copying it first if it is shared.
-fn own(leaf: &mut Arc<Leaf>) -> &mut Leaf {
+fn make_mut(leaf: &mut Arc<Leaf>) -> &mut Leaf {
     if Arc::get_mut(leaf).is_none() {
         *leaf = leaf.copy(leaf.slots.len());
     }

@@ -36,7 +36,7 @@ mod walk;
 
 use std::ops::Range;
 
-use crate::base::memory::Moves;
+use crate::base::memory::DefragStats;
 use crate::types::dict::{Dict, Element, hash};
 use tree::Tree;
 
@@ -106,7 +106,7 @@ impl Zset {
     }
 
     /// Defragments one segment of elements per call. See [`Dict::relocate`].
-    pub fn relocate(&mut self, position: u64, moves: &mut Moves) -> u64 {
+    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         let tree = &mut self.tree;
         // SAFETY: `Dict::relocate` passes only elements of unshared segments, and the dictionary belongs to this set.
         self.names.relocate(position, moves, |element| unsafe { tree.relocate(element) })
@@ -263,17 +263,17 @@ impl Zset {
         let last = self.len().checked_sub(1).and_then(|last| self.get(last));
         let (Some(first), Some(last)) = (self.get(0), last) else { return 0..0 };
         let score = (first.score() == last.score()).then(|| first.score());
-        let ends_admit = || min.admits_from_below(last.name()) && max.admits_from_above(first.name());
+        let ends_admit = || min.allows_as_min(last.name()) && max.allows_as_max(first.name());
         if score.is_none() && !ends_admit() {
             return 0..0;
         }
-        let start = self.first_refused(|name| !min.admits_from_below(name), min, score);
-        start..self.first_refused(|name| max.admits_from_above(name), max, score).max(start)
+        let start = self.lex_partition_point(|name| !min.allows_as_min(name), min, score);
+        start..self.lex_partition_point(|name| max.allows_as_max(name), max, score).max(start)
     }
 
     /// Returns the number of leading elements whose names satisfy `before`, a predicate that changes at `bound`.
     /// `score` is the score of all elements, if they share one.
-    fn first_refused(&self, before: impl Fn(&[u8]) -> bool, bound: LexBound<'_>, score: Option<f64>) -> usize {
+    fn lex_partition_point(&self, before: impl Fn(&[u8]) -> bool, bound: LexBound<'_>, score: Option<f64>) -> usize {
         let name = match bound {
             LexBound::Included(name) | LexBound::Excluded(name) => name,
             LexBound::Lowest => return 0,

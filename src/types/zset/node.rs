@@ -11,12 +11,12 @@ use super::order::{self, Key, Probe, common_prefix};
 /// An inner node splits when it reaches this many children. Its keys take 1 KB, and a search reads about seven of them.
 pub const MAX_CHILDREN: usize = 64;
 /// Two leaves merge if they total at most this. It is below half a leaf, so that the result of a split never qualifies.
-const MERGE_LEAVES: usize = MAX_LEN / 2 - 1;
-const MERGE_INNERS: usize = MAX_CHILDREN / 2;
+const MAX_MERGED_LEAF_LEN: usize = MAX_LEN / 2 - 1;
+const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN / 2;
 /// Maximum length of the common name prefix that a node stores once and omits from its keys.
-const MAX_SHARED: usize = 64;
+const MAX_PREFIX_BYTES: usize = 64;
 /// Heap size of an inner node, excluding its children. `CHILD_BYTES` is the size per child.
-const INNER_BYTES: usize = 112 + MAX_SHARED / 2;
+const INNER_BYTES: usize = 112 + MAX_PREFIX_BYTES / 2;
 const CHILD_BYTES: usize = size_of::<Key>() + size_of::<usize>() + size_of::<Child>();
 
 #[derive(Clone, Debug)]
@@ -120,15 +120,15 @@ impl Inner {
         self.counts.insert(at, node.total());
         self.children.insert(at, Child { separator, node });
         if !fits {
-            self.share();
+            self.recompute_prefix();
         }
     }
 
     /// Recomputes the separators' common prefix and all keys.
-    fn share(&mut self) {
+    fn recompute_prefix(&mut self) {
         let mut names = self.children.iter().map(|child| child.separator.borrow().name());
         let first = names.next().unwrap_or_default();
-        let shared = names.fold(first.len().min(MAX_SHARED), |shared, name| common_prefix(&first[..shared], name));
+        let shared = names.fold(first.len().min(MAX_PREFIX_BYTES), |shared, name| common_prefix(&first[..shared], name));
         self.shared = first[..shared].to_vec();
         for at in 0..self.len() {
             let separator = self.children[at].separator.borrow();
@@ -155,8 +155,8 @@ impl Inner {
             counts: off(&mut self.counts, at),
             children: off(&mut self.children, at),
         };
-        self.share();
-        right.share();
+        self.recompute_prefix();
+        right.recompute_prefix();
         right
     }
 
@@ -167,12 +167,12 @@ impl Inner {
         self.keys.append(&mut right.keys);
         self.counts.append(&mut right.counts);
         self.children.append(&mut right.children);
-        self.share();
+        self.recompute_prefix();
     }
 
     /// Merges a child with a neighbour if both are small, or removes it if it is empty. `shrunk` is whether an inner
     /// child has lost children.
-    pub fn rebalance(&mut self, child: usize, shrunk: bool, bytes: &mut Bytes) {
+    pub fn rebalance(&mut self, child: usize, shrunk: bool, bytes: &mut ByteCounter) {
         if self.counts[child] == 0 {
             bytes.replace(self.remove(child).node.heap_bytes(), 0);
             // The removed child's two neighbours are adjacent and may be small enough to merge.
@@ -193,10 +193,10 @@ impl Inner {
     }
 
     /// Merges a child with the next one if they are small. Returns whether it did.
-    fn merge_if_small(&mut self, left: usize, bytes: &mut Bytes) -> bool {
+    fn merge_if_small(&mut self, left: usize, bytes: &mut ByteCounter) -> bool {
         let small = match (self.node(left), self.node(left + 1)) {
-            (Node::Leaf(left), Node::Leaf(right)) => left.len() + right.len() <= MERGE_LEAVES,
-            (Node::Inner(left), Node::Inner(right)) => left.len() + right.len() <= MERGE_INNERS,
+            (Node::Leaf(left), Node::Leaf(right)) => left.len() + right.len() <= MAX_MERGED_LEAF_LEN,
+            (Node::Inner(left), Node::Inner(right)) => left.len() + right.len() <= MAX_MERGED_CHILDREN,
             (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => {
                 unreachable!("siblings have the same height")
             }
@@ -227,9 +227,9 @@ impl Inner {
 }
 
 /// A running total of node memory, updated as nodes are replaced.
-pub struct Bytes<'a>(pub &'a mut usize);
+pub struct ByteCounter<'a>(pub &'a mut usize);
 
-impl Bytes<'_> {
+impl ByteCounter<'_> {
     pub fn replace(&mut self, before: usize, after: usize) {
         *self.0 = *self.0 + after - before;
     }
@@ -290,8 +290,8 @@ impl Node {
                 let order = |(score, name): &(f64, Vec<u8>)| probe.order_of(Scored::new(*score, name).borrow());
                 assert!(order(&elements[from - 1]).is_lt() && order(&elements[from]).is_ge());
                 let small = match (inner.node(at - 1), &child.node) {
-                    (Node::Leaf(a), Node::Leaf(b)) => a.len() + b.len() <= MERGE_LEAVES,
-                    (Node::Inner(a), Node::Inner(b)) => a.len() + b.len() <= MERGE_INNERS,
+                    (Node::Leaf(a), Node::Leaf(b)) => a.len() + b.len() <= MAX_MERGED_LEAF_LEN,
+                    (Node::Inner(a), Node::Inner(b)) => a.len() + b.len() <= MAX_MERGED_CHILDREN,
                     _ => panic!("siblings of different heights"),
                 };
                 assert!(!small);

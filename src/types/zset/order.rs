@@ -61,7 +61,7 @@ impl<'a> Probe<'a> {
 
     /// Returns the position after all elements with this score.
     #[inline]
-    pub fn behind(score: f64) -> Self {
+    pub fn after(score: f64) -> Self {
         Self { score: score_key(score) + 1, name: b"" }
     }
 
@@ -84,26 +84,26 @@ impl ScoreBound {
     pub fn start(self) -> Probe<'static> {
         match self {
             Self::Included(score) => Probe::before(score),
-            Self::Excluded(score) => Probe::behind(score),
+            Self::Excluded(score) => Probe::after(score),
         }
     }
 
     /// Returns the end position of a range with this upper bound.
     pub fn end(self) -> Probe<'static> {
         match self {
-            Self::Included(score) => Probe::behind(score),
+            Self::Included(score) => Probe::after(score),
             Self::Excluded(score) => Probe::before(score),
         }
     }
 
-    pub fn admits_from_below(self, score: f64) -> bool {
+    pub fn allows_as_min(self, score: f64) -> bool {
         match self {
             Self::Included(min) => score >= min,
             Self::Excluded(min) => score > min,
         }
     }
 
-    pub fn admits_from_above(self, score: f64) -> bool {
+    pub fn allows_as_max(self, score: f64) -> bool {
         match self {
             Self::Included(max) => score <= max,
             Self::Excluded(max) => score < max,
@@ -121,7 +121,7 @@ pub enum LexBound<'a> {
 }
 
 impl LexBound<'_> {
-    pub fn admits_from_below(self, name: &[u8]) -> bool {
+    pub fn allows_as_min(self, name: &[u8]) -> bool {
         match self {
             Self::Lowest => true,
             Self::Highest => false,
@@ -130,7 +130,7 @@ impl LexBound<'_> {
         }
     }
 
-    pub fn admits_from_above(self, name: &[u8]) -> bool {
+    pub fn allows_as_max(self, name: &[u8]) -> bool {
         match self {
             Self::Lowest => false,
             Self::Highest => true,
@@ -149,7 +149,7 @@ mod tests {
         let scores = [f64::NEG_INFINITY, f64::MIN, -1.5, -5e-324, 0.0, 5e-324, 1.0, 1.5, f64::MAX, f64::INFINITY];
         assert!(scores.is_sorted_by(|a, b| score_key(*a) < score_key(*b)));
         assert_eq!(score_key(-0.0), score_key(0.0));
-        assert_eq!(score_key(f64::INFINITY) + 1, Probe::behind(f64::INFINITY).score);
+        assert_eq!(score_key(f64::INFINITY) + 1, Probe::after(f64::INFINITY).score);
     }
 
     #[test]

@@ -32,14 +32,14 @@ fn remove_from_model(model: &mut Model, name: &[u8]) -> Option<f64> {
 }
 
 fn score_range_of(model: &Model, min: ScoreBound, max: ScoreBound) -> Range<usize> {
-    let start = model.iter().take_while(|(score, _)| !min.admits_from_below(*score)).count();
-    let end = model.iter().take_while(|(score, _)| max.admits_from_above(*score)).count();
+    let start = model.iter().take_while(|(score, _)| !min.allows_as_min(*score)).count();
+    let end = model.iter().take_while(|(score, _)| max.allows_as_max(*score)).count();
     start..end.max(start)
 }
 
 fn lex_range_of(model: &Model, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
-    let start = model.iter().take_while(|(_, name)| !min.admits_from_below(name)).count();
-    let end = model.iter().take_while(|(_, name)| max.admits_from_above(name)).count();
+    let start = model.iter().take_while(|(_, name)| !min.allows_as_min(name)).count();
+    let end = model.iter().take_while(|(_, name)| max.allows_as_max(name)).count();
     start..end.max(start)
 }
 
@@ -190,7 +190,7 @@ fn run(op: &Op, set: &mut Zset, model: &mut Model) {
             sort(model);
         }
         Op::Relocate => {
-            let (mut moves, mut position) = (Moves::default(), 0);
+            let (mut moves, mut position) = (DefragStats::default(), 0);
             ALL_IS_SPARSE.set(true);
             loop {
                 position = set.relocate(position, &mut moves);
@@ -390,7 +390,7 @@ fn a_clone_is_read_on_another_thread_while_the_set_changes() {
 /// If names are not in order, both encodings match Redis and find nothing when the first or last name is beyond the
 /// range.
 #[test]
-fn names_of_several_scores() {
+fn lex_ranges_with_mixed_scores_match_redis() {
     let elements: [(f64, &[u8]); 3] = [(1.0, b"m"), (2.0, b"a"), (3.0, b"p")];
     let (mut set, mut run) = (Zset::new(), Vec::new());
     for (score, name) in elements {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use super::element::{ElementRef, Scored};
 use super::leaf::{Leaf, MAX_LEN};
-use super::node::{Bytes, Child, Inner, MAX_CHILDREN, Node};
+use super::node::{ByteCounter, Child, Inner, MAX_CHILDREN, Node};
 use super::order::Probe;
 use crate::types::dict::Element;
 
@@ -86,7 +86,7 @@ impl Node {
         probe: &Probe<'_>,
         element: ElementRef<'_>,
         edges: Edges,
-        bytes: &mut Bytes,
+        bytes: &mut ByteCounter,
     ) -> Option<Split> {
         let inner = match self {
             // SAFETY: guaranteed by the caller.
@@ -127,7 +127,7 @@ impl Node {
         mut seek: Seek<'_>,
         max: usize,
         each: &mut dyn FnMut(ElementRef<'_>),
-        bytes: &mut Bytes,
+        bytes: &mut ByteCounter,
     ) -> usize {
         let inner = match self {
             Self::Leaf(leaf) => return remove_from_leaf(leaf, seek.place(leaf), max, each, bytes),
@@ -147,33 +147,33 @@ impl Node {
     }
 
     /// Frees nodes from the end until `budget` elements are covered. Shared nodes are left to their other owners.
-    fn take_apart(&mut self, budget: &mut usize) -> Apart {
+    fn drop_subtree(&mut self, budget: &mut usize) -> DropProgress {
         let Self::Inner(inner) = self else {
             *budget = budget.saturating_sub(self.total());
-            return Apart::Gone;
+            return DropProgress::Done;
         };
         if Arc::get_mut(inner).is_none() {
             // If several owners release a shared node concurrently, `into_inner` gives it to exactly one, which frees
             // it.
-            let Some(last_owned) = Arc::into_inner(mem::take(inner)) else { return Apart::Gone };
+            let Some(last_owned) = Arc::into_inner(mem::take(inner)) else { return DropProgress::Done };
             *inner = Arc::new(last_owned);
         }
-        let Some(inner) = Arc::get_mut(inner) else { return Apart::Gone };
+        let Some(inner) = Arc::get_mut(inner) else { return DropProgress::Done };
         while *budget > 0 {
-            let Some(last) = inner.children.last_mut() else { return Apart::Gone };
-            if last.node.take_apart(budget) == Apart::Gone {
+            let Some(last) = inner.children.last_mut() else { return DropProgress::Done };
+            if last.node.drop_subtree(budget) == DropProgress::Done {
                 inner.children.pop();
             }
         }
-        if inner.children.is_empty() { Apart::Gone } else { Apart::Left }
+        if inner.children.is_empty() { DropProgress::Done } else { DropProgress::More }
     }
 }
 
 /// Whether a node has been freed completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Apart {
-    Gone,
-    Left,
+enum DropProgress {
+    Done,
+    More,
 }
 
 /// # Safety
@@ -183,7 +183,7 @@ unsafe fn insert_in_leaf(
     probe: &Probe<'_>,
     element: ElementRef<'_>,
     edges: Edges,
-    bytes: &mut Bytes,
+    bytes: &mut ByteCounter,
 ) -> Option<Split> {
     let at = leaf.position(probe);
     let before = leaf.heap_bytes();
@@ -216,7 +216,7 @@ fn remove_from_leaf(
     at: usize,
     max: usize,
     each: &mut dyn FnMut(ElementRef<'_>),
-    bytes: &mut Bytes,
+    bytes: &mut ByteCounter,
 ) -> usize {
     let range = at..leaf.len().min(at + max);
     range.clone().for_each(|at| each(leaf.get(at)));
@@ -301,7 +301,7 @@ impl Tree {
     /// in the meantime, or until those trees are dropped.
     pub unsafe fn insert(&mut self, element: ElementRef<'_>) {
         let probe = Probe::of(element.score(), element.name());
-        let mut bytes = Bytes(&mut self.bytes);
+        let mut bytes = ByteCounter(&mut self.bytes);
         // SAFETY: nodes are shared between trees only by cloning a tree, so the caller's guarantee covers all leaves.
         let split = unsafe { self.root.insert(&probe, element, Edges { first: true, last: true }, &mut bytes) };
         self.len += 1;
@@ -322,24 +322,24 @@ impl Tree {
         let mut same = |removed: ElementRef<'_>| {
             assert!(removed.raw() == element.raw(), "the tree holds a different element at this position")
         };
-        let removed = self.root.remove(Seek::Probe(probe), 1, &mut same, &mut Bytes(&mut self.bytes));
+        let removed = self.root.remove(Seek::Probe(probe), 1, &mut same, &mut ByteCounter(&mut self.bytes));
         assert!(removed == 1, "the element is missing from the tree");
         self.len -= removed;
-        self.drop_spare_roots();
+        self.collapse_root();
     }
 
     /// Removes at least one element, and at most one leaf's, from the start of `range`, which must not be empty. Calls
     /// `each` for them first, and returns how many.
     pub fn remove_some(&mut self, range: Range<usize>, each: &mut dyn FnMut(ElementRef<'_>)) -> usize {
         debug_assert!(!range.is_empty() && range.end <= self.len);
-        let mut bytes = Bytes(&mut self.bytes);
+        let mut bytes = ByteCounter(&mut self.bytes);
         let removed = self.root.remove(Seek::Index(range.start), range.len(), each, &mut bytes);
         self.len -= removed;
-        self.drop_spare_roots();
+        self.collapse_root();
         removed
     }
 
-    fn drop_spare_roots(&mut self) {
+    fn collapse_root(&mut self) {
         while let Node::Inner(inner) = &self.root {
             let root = match inner.len() {
                 0 => Node::Leaf(Leaf::empty()),
@@ -384,7 +384,7 @@ impl Tree {
             }
         };
         // A shared leaf would have to be copied, and the old memory would not be freed.
-        if Arc::get_mut(leaf).is_none() || !element.is_alone() {
+        if Arc::get_mut(leaf).is_none() || !element.is_unique() {
             return moved;
         }
         assert!(leaf.get(at).raw() == element.borrow().raw(), "the tree holds a different element at this position");
@@ -399,7 +399,7 @@ impl Tree {
     /// Frees the nodes of about `budget` elements, and returns whether more remain. The tree must not be used otherwise
     /// afterwards.
     pub fn drop_some(&mut self, budget: &mut usize) -> bool {
-        if self.root.take_apart(budget) == Apart::Left {
+        if self.root.drop_subtree(budget) == DropProgress::More {
             return true;
         }
         *self = Self::new();

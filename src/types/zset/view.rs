@@ -72,7 +72,7 @@ impl<'a> ZsetRef<'a> {
     pub fn lex_range(self, min: LexBound<'_>, max: LexBound<'_>, direction: Direction) -> Range<usize> {
         match (self, direction) {
             (Self::Compact(run), Direction::Ascending) => compact::lex_range(run, min, max),
-            (Self::Compact(run), Direction::Descending) => compact::lex_range_from_above(run, min, max),
+            (Self::Compact(run), Direction::Descending) => compact::lex_range_reversed(run, min, max),
             (Self::Full(set), _) => set.lex_range(min, max),
         }
     }

@@ -12,7 +12,7 @@ use super::order::Probe;
 use super::tree::{MAX_HEIGHT, Tree};
 
 /// Prefetch distance in elements.
-const AHEAD: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 
 /// The path from the root to a leaf.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl<'a> Path<'a> {
     }
 
     /// Moves to the next leaf for `End::First`, or to the previous one for `End::Last`. That leaf must exist.
-    fn turn(&mut self, to: End) {
+    fn move_to_adjacent_leaf(&mut self, to: End) {
         while let Some((inner, child)) = self.steps[self.depth - 1] {
             let next = match to {
                 End::First => Some(child + 1).filter(|next| *next < inner.len()),
@@ -127,7 +127,7 @@ impl<'a> Ascending<'a> {
     pub fn over(tree: &'a Tree, range: Range<usize>) -> Self {
         let range = clamp(tree, range);
         let (path, at) = Path::to(tree, range.start);
-        (at..path.leaf.len().min(at + AHEAD.min(range.len()))).for_each(|at| path.leaf.prefetch(at));
+        (at..path.leaf.len().min(at + PREFETCH_DISTANCE.min(range.len()))).for_each(|at| path.leaf.prefetch(at));
         Self { path, at, left: range.len() }
     }
 
@@ -143,7 +143,7 @@ impl<'a> Descending<'a> {
     pub fn over(tree: &'a Tree, range: Range<usize>) -> Self {
         let range = clamp(tree, range);
         let (path, at) = Path::to(tree, range.end);
-        (at.saturating_sub(AHEAD.min(range.len()))..at).for_each(|at| path.leaf.prefetch(at));
+        (at.saturating_sub(PREFETCH_DISTANCE.min(range.len()))..at).for_each(|at| path.leaf.prefetch(at));
         Self { path, at, left: range.len() }
     }
 }
@@ -162,12 +162,12 @@ impl<'a> Iterator for Ascending<'a> {
             return None;
         }
         if self.at == self.path.leaf.len() {
-            self.path.turn(End::First);
+            self.path.move_to_adjacent_leaf(End::First);
             self.at = 0;
-            (0..AHEAD).for_each(|at| self.path.leaf.prefetch(at));
+            (0..PREFETCH_DISTANCE).for_each(|at| self.path.leaf.prefetch(at));
         }
-        if self.left > AHEAD {
-            self.path.leaf.prefetch(self.at + AHEAD);
+        if self.left > PREFETCH_DISTANCE {
+            self.path.leaf.prefetch(self.at + PREFETCH_DISTANCE);
         }
         self.left -= 1;
         self.at += 1;
@@ -188,12 +188,12 @@ impl<'a> Iterator for Descending<'a> {
             return None;
         }
         if self.at == 0 {
-            self.path.turn(End::Last);
+            self.path.move_to_adjacent_leaf(End::Last);
             self.at = self.path.leaf.len();
-            (self.at.saturating_sub(AHEAD)..self.at).for_each(|at| self.path.leaf.prefetch(at));
+            (self.at.saturating_sub(PREFETCH_DISTANCE)..self.at).for_each(|at| self.path.leaf.prefetch(at));
         }
-        if self.left > AHEAD && self.at > AHEAD {
-            self.path.leaf.prefetch(self.at - 1 - AHEAD);
+        if self.left > PREFETCH_DISTANCE && self.at > PREFETCH_DISTANCE {
+            self.path.leaf.prefetch(self.at - 1 - PREFETCH_DISTANCE);
         }
         self.left -= 1;
         self.at -= 1;

@@ -131,7 +131,7 @@ fn read(path: &Path) -> Vec<u8> {
 
 /// Runs with and without compression, and with each kind of access metadata.
 #[test]
-fn what_redis_saves_is_read_as_it_was() {
+fn files_saved_by_redis_are_read_exactly() {
     let mut rng = Rng::new(seed());
     let data = some_data(&mut rng);
     for (policy, compression) in [
@@ -165,7 +165,7 @@ fn what_redis_saves_is_read_as_it_was() {
 }
 
 #[test]
-fn the_rest_of_a_file_is_told() {
+fn items_other_than_keys_are_reported() {
     let server = Server::redis(&[]);
     let mut conn = Conn::open(server.port);
     let code = "#!lua name=mylib\nredis.register_function('f', function() return 1 end)";
@@ -219,7 +219,7 @@ fn written(data: &Data, rng: &mut Rng, compression: Compression, checksum: bool)
 }
 
 #[test]
-fn what_is_written_redis_loads() {
+fn redis_loads_written_files() {
     let mut rng = Rng::new(seed());
     let data = some_data(&mut rng);
     let filled = Server::redis(&["--enable-debug-command", "yes"]);

@@ -152,7 +152,7 @@ fn older_forms_are_read() {
 }
 
 #[test]
-fn what_is_damaged_is_refused() {
+fn damaged_payloads_are_refused() {
     let basalt = Server::basalt(&[]);
     let mut conn = basalt.conn();
     let mut rng = Rng::new(seed());

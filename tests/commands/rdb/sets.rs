@@ -61,7 +61,7 @@ fn values(file: &[u8]) -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn what_redis_saves_is_read() {
+fn files_saved_by_redis_are_read() {
     let sets = some_sets();
     for compressed in ["yes", "no"] {
         let server = Server::redis(&["--enable-debug-command", "yes", "--rdbcompression", compressed]);
@@ -79,7 +79,7 @@ fn what_redis_saves_is_read() {
 }
 
 #[test]
-fn what_is_written_redis_loads() {
+fn redis_loads_written_files() {
     let sets = some_sets();
     let filled = Server::redis(&["--enable-debug-command", "yes"]);
     let mut expected = Conn::open(filled.port);

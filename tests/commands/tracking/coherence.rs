@@ -1,8 +1,8 @@
 //! A caching client never keeps an old value.
 
-use super::harness::{Client, everywhere, key, keys_of, last_keys};
+use super::harness::{Client, on_all_servers, key, keys_of, marker_keys};
 use crate::common::conn::{Reply, encode_into};
-use crate::common::{PATIENCE, Rng, Server, seed, wait_until};
+use crate::common::{WAIT_TIMEOUT, Rng, Server, seed, wait_until};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ impl Cache {
     }
 
     /// Processes one reply or invalidation. Returns the invalidated keys, if any.
-    fn take_in(&mut self) -> Vec<String> {
+    fn receive(&mut self) -> Vec<String> {
         match self.client.conn.read().expect("something") {
             push @ Reply::Push(_) => {
                 let invalidated = keys_of(&push);
@@ -72,7 +72,7 @@ impl Cache {
 fn no_cache_keeps_an_old_value() {
     let seed = seed();
     let time: u64 = std::env::var("BASALT_TRACKING_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
-    everywhere(|server, shards| {
+    on_all_servers(|server, shards| {
         let hot = 40;
         let end = Instant::now() + Duration::from_secs(time);
         let done = AtomicBool::new(false);
@@ -116,7 +116,7 @@ fn read(server: &Server, mut rng: Rng, hot: usize, done: &AtomicBool) -> Cache {
         last = done.load(Ordering::Relaxed);
         cache.ask(&mut rng, hot);
         while !cache.asked.is_empty() {
-            cache.take_in();
+            cache.receive();
         }
     }
     cache
@@ -134,13 +134,13 @@ fn settle_caches(server: &Server, shards: usize, caches: Vec<Cache>, hot: usize)
     let mut kept = 0;
     for mut cache in caches {
         // Trigger one more invalidation from each shard, so that all earlier ones have arrived.
-        let last = last_keys(shards);
+        let last = marker_keys(shards);
         for key in &last {
             cache.client.send(&format!("GET {key}"));
             cache.asked.push_back(vec![hot]);
         }
         while !cache.asked.is_empty() {
-            cache.take_in();
+            cache.receive();
         }
         for key in &last {
             other.ok(&format!("SET {key} x"));
@@ -148,8 +148,8 @@ fn settle_caches(server: &Server, shards: usize, caches: Vec<Cache>, hot: usize)
         let mut missing = last;
         let start = Instant::now();
         while !missing.is_empty() {
-            assert!(start.elapsed() < PATIENCE, "no message about {missing:?}");
-            for key in cache.take_in() {
+            assert!(start.elapsed() < WAIT_TIMEOUT, "no message about {missing:?}");
+            for key in cache.receive() {
                 missing.remove(&key);
             }
         }

@@ -1,14 +1,14 @@
 //! Invalidation of keys that are flushed, expired or evicted, or dropped from the tracking table.
 
-use super::harness::{Client, KEYS, everywhere, flush_message, key, keys, last_keys, launch};
+use super::harness::{Client, KEYS, on_all_servers, flush_message, key, keys, marker_keys, launch};
 use crate::common::conn::Reply;
 use crate::common::{Launch, info_number, wait_until};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_flush_is_told_once() {
-    everywhere(|server, shards| {
+fn a_flush_is_reported_once() {
+    on_all_servers(|server, shards| {
         let mut clients: Vec<Client> = (0..6).map(|_| Client::tracking(server, "")).collect();
         clients.push(Client::tracking(server, "BCAST PREFIX last:"));
         clients.push(Client::tracking(server, "OPTIN"));
@@ -24,9 +24,9 @@ fn a_flush_is_told_once() {
             for n in 0..KEYS {
                 other.ok(&format!("SET {} v", key(n)));
             }
-            clients.iter_mut().take(6).for_each(|client| client.heard_nothing(&mut other, shards));
+            clients.iter_mut().take(6).for_each(|client| client.assert_no_invalidation(&mut other, shards));
             for _ in 0..6 {
-                assert_eq!(clients[6].told_of(shards), last_keys(shards));
+                assert_eq!(clients[6].invalidated_keys(shards), marker_keys(shards));
             }
         }
         // In a block, the invalidation follows the reply.
@@ -37,13 +37,13 @@ fn a_flush_is_told_once() {
         client.send("EXEC");
         assert!(matches!(client.conn.read().unwrap(), Reply::Array(replies) if replies.len() == 3));
         assert_eq!(client.push(), flush_message());
-        client.heard_nothing(&mut other, shards);
+        client.assert_no_invalidation(&mut other, shards);
     });
 }
 
 #[test]
-fn expired_keys_are_told() {
-    everywhere(|server, shards| {
+fn expired_keys_are_invalidated() {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "");
         let mut noloop = Client::tracking(server, "NOLOOP");
         let mut broadcast = Client::tracking(server, "BCAST NOLOOP PREFIX key:");
@@ -54,8 +54,8 @@ fn expired_keys_are_told() {
         }
         client.read_all();
         noloop.read_all();
-        assert_eq!(client.told_of(KEYS), keys());
-        assert_eq!(noloop.told_of(KEYS), keys());
+        assert_eq!(client.invalidated_keys(KEYS), keys());
+        assert_eq!(noloop.invalidated_keys(KEYS), keys());
         assert_eq!(broadcast_counts(&mut broadcast, 2 * KEYS), keys().into_iter().map(|key| (key, 2)).collect());
         // A client that triggers lazy expiry gets the invalidation after its reply.
         other.ok("DEBUG SET-ACTIVE-EXPIRE 0");
@@ -70,23 +70,23 @@ fn expired_keys_are_told() {
             expire(&mut other, &mut client, &key);
             client.send(&format!("GET {key}"));
             assert_eq!(client.conn.read().unwrap(), Reply::Null);
-            assert_eq!(client.told(), *std::slice::from_ref(&key));
+            assert_eq!(client.next_invalidation(), *std::slice::from_ref(&key));
             // Its read of the missing key is tracked again.
             other.ok(&format!("SET {key} v"));
-            assert_eq!(client.told(), [key]);
+            assert_eq!(client.next_invalidation(), [key]);
             // With NOLOOP, an expiry that the client triggers itself is not reported.
             let key = format!("loop:{n}");
             expire(&mut other, &mut noloop, &key);
             assert!(noloop.cmd(&format!("GET {key}")).is_nil());
         }
-        noloop.heard_nothing(&mut other, shards);
+        noloop.assert_no_invalidation(&mut other, shards);
         // For a BCAST client, an expiry never counts as its own change.
         for n in 0..4 {
             let key = format!("key:late:{n}");
             expire(&mut other, &mut client, &key);
-            assert_eq!(broadcast.told(), *std::slice::from_ref(&key));
+            assert_eq!(broadcast.next_invalidation(), *std::slice::from_ref(&key));
             assert!(broadcast.cmd(&format!("GET {key}")).is_nil());
-            assert_eq!(broadcast.told(), [key]);
+            assert_eq!(broadcast.next_invalidation(), [key]);
         }
         other.ok("DEBUG SET-ACTIVE-EXPIRE 1");
     });
@@ -97,7 +97,7 @@ fn broadcast_counts(client: &mut Client, total: usize) -> BTreeMap<String, usize
     let mut counts = BTreeMap::new();
     let mut seen = 0;
     while seen < total {
-        for key in client.told() {
+        for key in client.next_invalidation() {
             *counts.entry(key).or_default() += 1;
             seen += 1;
         }
@@ -106,8 +106,8 @@ fn broadcast_counts(client: &mut Client, total: usize) -> BTreeMap<String, usize
 }
 
 #[test]
-fn evicted_keys_are_told() {
-    everywhere(|server, _| {
+fn evicted_keys_are_invalidated() {
+    on_all_servers(|server, _| {
         let mut client = Client::tracking(server, "NOLOOP");
         let mut other = Client::resp2(server);
         for n in 0..KEYS {
@@ -116,7 +116,7 @@ fn evicted_keys_are_told() {
         client.read_all();
         other.ok("CONFIG SET maxmemory-policy allkeys-random");
         other.ok("CONFIG SET maxmemory 1");
-        assert_eq!(client.told_of(KEYS), keys());
+        assert_eq!(client.invalidated_keys(KEYS), keys());
         wait_until("all are gone", || other.cmd("DBSIZE").int() == 0);
     });
 }
@@ -124,7 +124,7 @@ fn evicted_keys_are_told() {
 /// The invalidations for an evicted key may use more memory than the key did. They must not cause further evictions,
 /// which would cascade.
 #[test]
-fn telling_of_evicted_keys_does_not_empty_the_node() {
+fn invalidations_for_evicted_keys_do_not_empty_the_node() {
     const KEYS: i64 = 1000;
     const EXCESS_BYTES: u64 = 40_000;
     for (shards, how) in ["1", "2", "4"].into_iter().flat_map(|shards| [(shards, ""), (shards, "BCAST")]) {
@@ -155,7 +155,7 @@ fn telling_of_evicted_keys_does_not_empty_the_node() {
 
 /// Invalidation memory is exempt from eviction only until the clients read the messages or disconnect.
 #[test]
-fn what_tells_of_evicted_keys_is_uncounted_until_it_has_left() {
+fn invalidations_for_evicted_keys_are_uncounted_until_sent() {
     // More than the socket buffers hold, but below the limit at which invalidations collapse into a flush message.
     const LARGE_KEYS: usize = 14;
     for shards in ["1", "2", "4"] {
@@ -174,7 +174,7 @@ fn what_tells_of_evicted_keys_is_uncounted_until_it_has_left() {
         let mut uncounted = || info_number(&mut other.conn, "mem_not_counted_for_evict");
         let waiting = uncounted();
         assert!(waiting > 1024 * 1024, "{waiting} bytes wait for clients that do not read");
-        assert_eq!(clients[0].told_of(LARGE_KEYS).len(), LARGE_KEYS);
+        assert_eq!(clients[0].invalidated_keys(LARGE_KEYS).len(), LARGE_KEYS);
         drop(clients.pop());
         let mut killer = Client::resp2(&server);
         assert_eq!(killer.cmd(&format!("CLIENT KILL ID {}", ids[1])).int(), 1);
@@ -184,7 +184,7 @@ fn what_tells_of_evicted_keys_is_uncounted_until_it_has_left() {
 
 /// A client that does not read holds a bounded amount of invalidations. When it resumes, it gets a flush message.
 #[test]
-fn changes_that_nobody_takes() {
+fn unread_invalidations_are_bounded() {
     const CHANGES: usize = 100;
     let server = launch(Launch::basalt(), "2");
     let mut client = Client::tracking(&server, "BCAST");
@@ -199,12 +199,12 @@ fn changes_that_nobody_takes() {
     assert_eq!(client.pushes.pop_back(), Some(flush_message()));
     client.pushes.clear();
     other.ok("SET k v");
-    assert_eq!(client.told(), ["k"]);
+    assert_eq!(client.next_invalidation(), ["k"]);
 }
 
 #[test]
 fn the_table_has_a_limit() {
-    everywhere(|server, shards| {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "");
         let mut other = Client::resp2(server);
         assert_eq!(other.cmd("CONFIG GET tracking-table-max-keys").items()[1].text(), "1000000");
@@ -217,13 +217,13 @@ fn the_table_has_a_limit() {
         let left = info_number(&mut other.conn, "tracking_total_keys") as usize;
         assert!(left >= shards, "{left} keys are left");
         while told.len() < 200 - left {
-            told.extend(client.told());
+            told.extend(client.next_invalidation());
         }
         // The remaining keys are invalidated when they change, and each key only once.
         for n in 0..200 {
             other.ok(&format!("SET {} v", key(n)));
         }
-        for key in client.told_of(left) {
+        for key in client.invalidated_keys(left) {
             assert!(told.insert(key.clone()), "{key} is invalidated twice");
         }
         assert_eq!(told.len(), 200);
@@ -236,6 +236,6 @@ fn the_table_has_a_limit() {
         other.ok("CONFIG SET tracking-table-max-keys 4");
         wait_until("it is within the limit", || info_number(&mut other.conn, "tracking_total_keys") <= 4);
         let left = info_number(&mut other.conn, "tracking_total_keys") as usize;
-        assert_eq!(client.told_of(200 - left).len(), 200 - left);
+        assert_eq!(client.invalidated_keys(200 - left).len(), 200 - left);
     });
 }

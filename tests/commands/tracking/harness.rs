@@ -12,7 +12,7 @@ pub fn launch(server: Launch, shards: &str) -> Server {
 }
 
 /// Runs a scenario on a redis-server, and on Basalt with different numbers of shards.
-pub fn everywhere(scenario: impl Fn(&Server, usize)) {
+pub fn on_all_servers(scenario: impl Fn(&Server, usize)) {
     println!("redis-server");
     scenario(&launch(Launch::redis(), "1"), 1);
     for shards in [1, 2, 4] {
@@ -107,16 +107,16 @@ impl Client {
 
     /// Returns the keys of the next invalidation.
     #[track_caller]
-    pub fn told(&mut self) -> Vec<String> {
+    pub fn next_invalidation(&mut self) -> Vec<String> {
         keys_of(&self.push())
     }
 
     /// Reads invalidations until `count` keys have arrived, and asserts that none repeats.
     #[track_caller]
-    pub fn told_of(&mut self, count: usize) -> BTreeSet<String> {
+    pub fn invalidated_keys(&mut self, count: usize) -> BTreeSet<String> {
         let mut all = BTreeSet::new();
         while all.len() < count {
-            for key in self.told() {
+            for key in self.next_invalidation() {
                 assert!(all.insert(key.clone()), "{key} is invalidated twice");
             }
         }
@@ -137,21 +137,21 @@ impl Client {
     /// Asserts that no invalidation is pending. `other` changes a tracked marker key on each shard, and the markers
     /// must be the next invalidations.
     #[track_caller]
-    pub fn heard_nothing(&mut self, other: &mut Client, shards: usize) {
-        let last = last_keys(shards);
+    pub fn assert_no_invalidation(&mut self, other: &mut Client, shards: usize) {
+        let last = marker_keys(shards);
         for key in &last {
             self.ok(&format!("GET {key}"));
         }
         for key in &last {
             other.ok(&format!("SET {key} x"));
         }
-        let told = self.told_of(last.len());
+        let told = self.invalidated_keys(last.len());
         assert_eq!(told, last);
     }
 }
 
 /// Returns one marker key per shard, which no scenario uses otherwise.
-pub fn last_keys(shards: usize) -> BTreeSet<String> {
+pub fn marker_keys(shards: usize) -> BTreeSet<String> {
     let on = |shard| (0..).map(|n| format!("last:{n}")).find(|key| shard_of(key.as_bytes(), shards) == shard);
     (0..shards).filter_map(on).collect()
 }

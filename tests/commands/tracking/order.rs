@@ -1,6 +1,6 @@
 //! An invalidation comes before everything else that its write causes, wherever the keys and the clients are.
 
-use super::harness::{Client, everywhere, flush_message, keys_of, launch};
+use super::harness::{Client, on_all_servers, flush_message, keys_of, launch};
 use crate::common::conn::{Reply, encode};
 use crate::common::{Launch, Server, info_number, wait_until};
 
@@ -63,7 +63,7 @@ fn send_together(client: &mut Client, lines: &[String]) {
 
 #[test]
 fn before_the_job_of_a_blocked_client() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         rounds(server, &mut readers(server, ""), |reader, writer, how, key| {
             reader.ok(&format!("GET {key}"));
             reader.send(&format!("BLPOP jobs:{key} 0"));
@@ -77,12 +77,12 @@ fn before_the_job_of_a_blocked_client() {
 
 #[test]
 fn before_a_published_message() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         rounds(server, &mut readers(server, ""), |reader, writer, how, key| {
             subscribe(reader, key);
             reader.ok(&format!("GET {key}"));
             run(writer, how, [&format!("SET {key} new"), &format!("PUBLISH {key} changed")]);
-            assert_eq!(reader.told(), [key]);
+            assert_eq!(reader.next_invalidation(), [key]);
             assert_eq!(reader.push().items()[2].text(), "changed");
         });
     });
@@ -90,13 +90,13 @@ fn before_a_published_message() {
 
 #[test]
 fn before_a_keyspace_event() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         server.conn().ok("CONFIG SET notify-keyspace-events K$");
         rounds(server, &mut readers(server, ""), |reader, writer, how, key| {
             subscribe(reader, &format!("__keyspace@0__:flag:{key}"));
             reader.ok(&format!("GET {key}"));
             run(writer, how, [&format!("SET {key} new"), &format!("SET flag:{key} 1")]);
-            assert_eq!(reader.told(), [key]);
+            assert_eq!(reader.next_invalidation(), [key]);
             assert_eq!(reader.push().items()[2].text(), "set");
         });
     });
@@ -104,7 +104,7 @@ fn before_a_keyspace_event() {
 
 #[test]
 fn before_a_message_to_the_target_of_a_redirection() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         let mut trackers: Vec<Client> = (0..CLIENTS - 1).map(|_| Client::resp2(server)).collect();
         let mut targets: Vec<Client> = (0..CLIENTS).map(|_| Client::resp3(server)).collect();
         rounds(server, &mut targets, |target, writer, how, key| {
@@ -113,7 +113,7 @@ fn before_a_message_to_the_target_of_a_redirection() {
             trackers[0].ok(&format!("CLIENT TRACKING ON REDIRECT {}", target.id()));
             trackers[0].ok(&format!("GET {key}"));
             run(writer, how, [&format!("SET {key} new"), &format!("PUBLISH {key} changed")]);
-            assert_eq!(target.told(), [key]);
+            assert_eq!(target.next_invalidation(), [key]);
             assert_eq!(target.push().items()[2].text(), "changed");
         });
     });
@@ -122,7 +122,7 @@ fn before_a_message_to_the_target_of_a_redirection() {
 /// The reader polls another key during the write, so its replies are in flight when the invalidation arrives.
 #[test]
 fn before_a_reply_that_shows_the_write() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         let mut number = 0;
         rounds(server, &mut readers(server, "OPTIN"), |reader, writer, how, key| {
             // The key is read in a block or alone, and the flag in each way that a reply can take.
@@ -155,7 +155,7 @@ fn before_a_reply_that_shows_the_write() {
 
 #[test]
 fn before_the_reply_to_a_command_that_is_sent_after_the_write() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         for mode in ["", "BCAST PREFIX key:"] {
             rounds(server, &mut readers(server, mode), |reader, writer, how, key| {
                 reader.ok(&format!("GET {key}"));
@@ -174,7 +174,7 @@ fn before_the_reply_to_a_command_that_is_sent_after_the_write() {
 
 #[test]
 fn of_a_clients_own_write_before_its_next_reply() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         let mut client = Client::tracking(server, "");
         for key in (0..12).map(|n| format!("key:{n}")) {
             for write in [format!("SET {key} new"), format!("MSET {key} new a 1 b 2")] {

@@ -1,12 +1,12 @@
 //! Default tracking mode: a key that was read is invalidated when it changes.
 
-use super::harness::{Client, KEYS, everywhere, flush_message, key, keys, launch};
+use super::harness::{Client, KEYS, on_all_servers, flush_message, key, keys, launch};
 use crate::common::conn::{Reply, encode};
 use crate::common::{Launch, info_number, wait_until};
 
 #[test]
-fn a_key_that_was_read_is_told_once() {
-    everywhere(|server, shards| {
+fn a_key_that_was_read_is_invalidated_once() {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "");
         let mut other = Client::resp2(server);
         for _ in 0..2 {
@@ -17,19 +17,19 @@ fn a_key_that_was_read_is_told_once() {
             for n in 0..KEYS {
                 other.ok(&format!("SET {} v", key(n)));
             }
-            assert_eq!(client.told_of(KEYS), keys());
+            assert_eq!(client.invalidated_keys(KEYS), keys());
             assert_eq!(info_number(&mut other.conn, "tracking_total_keys"), 0);
             // The keys are not tracked after their invalidation.
             let pairs: Vec<String> = (0..KEYS).map(|n| format!("{} w", key(n))).collect();
             other.ok(&format!("MSET {}", pairs.join(" ")));
-            client.heard_nothing(&mut other, shards);
+            client.assert_no_invalidation(&mut other, shards);
         }
     });
 }
 
 #[test]
-fn every_reader_is_told() {
-    everywhere(|server, _| {
+fn every_reader_is_notified() {
+    on_all_servers(|server, _| {
         let mut clients: Vec<Client> = (0..20).map(|_| Client::tracking(server, "")).collect();
         clients.iter_mut().for_each(Client::read_all);
         let mut other = Client::resp2(server);
@@ -40,14 +40,14 @@ fn every_reader_is_told() {
         let pairs: Vec<String> = (0..KEYS).map(|n| format!("{} v", key(n))).collect();
         other.ok(&format!("MSET {}", pairs.join(" ")));
         for client in &mut clients {
-            assert_eq!(client.told_of(KEYS), keys());
+            assert_eq!(client.invalidated_keys(KEYS), keys());
         }
     });
 }
 
 #[test]
 fn which_commands_read_and_which_change() {
-    everywhere(|server, shards| {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "");
         let mut other = Client::resp2(server);
         // Reads are tracked whether or not the key exists, and even if they fail.
@@ -55,12 +55,12 @@ fn which_commands_read_and_which_change() {
         for read in ["GET {t}a", "EXISTS {t}a", "TTL {t}a", "OBJECT ENCODING {t}a", "MEMORY USAGE {t}a", "DUMP {t}a"] {
             client.ok(read);
             other.ok("SET {t}a text");
-            assert_eq!(client.told(), ["{t}a"], "{read}");
+            assert_eq!(client.next_invalidation(), ["{t}a"], "{read}");
         }
         for read in ["TOUCH {t}none", "GETBIT {t}none 1", "LCS {t}none {t}more", "GETRANGE {t}none 0 1"] {
             client.ok(read);
             other.ok("SET {t}none x");
-            assert_eq!(client.told(), ["{t}none"], "{read}");
+            assert_eq!(client.next_invalidation(), ["{t}none"], "{read}");
             other.ok("DEL {t}none");
         }
         // Writes that also return data are not tracked as reads.
@@ -68,7 +68,7 @@ fn which_commands_read_and_which_change() {
             client.ok(write);
         }
         other.ok("MSET {t}w 1 {t}n 1");
-        client.heard_nothing(&mut other, shards);
+        client.assert_no_invalidation(&mut other, shards);
         // Commands that change the key.
         for change in [
             "APPEND {t}a x",
@@ -87,7 +87,7 @@ fn which_commands_read_and_which_change() {
         ] {
             client.ok("GET {t}a");
             other.ok(change);
-            assert_eq!(client.told(), ["{t}a"], "{change}");
+            assert_eq!(client.next_invalidation(), ["{t}a"], "{change}");
         }
         // Commands that leave the key unchanged.
         other.ok("SET {t}a v");
@@ -95,31 +95,31 @@ fn which_commands_read_and_which_change() {
         for nothing in ["SETNX {t}a w", "SET {t}a w NX", "PERSIST {t}a", "GETEX {t}a", "TOUCH {t}a", "DEL {t}nothing"] {
             other.ok(nothing);
         }
-        client.heard_nothing(&mut other, shards);
+        client.assert_no_invalidation(&mut other, shards);
         // Tracking ignores the database number.
         other.ok("SELECT 3");
         other.ok("SET {t}a v");
-        assert_eq!(client.told(), ["{t}a"]);
+        assert_eq!(client.next_invalidation(), ["{t}a"]);
     });
 }
 
 #[test]
 fn own_changes_follow_their_reply() {
-    everywhere(|server, shards| {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "");
         for n in 0..KEYS {
             let key = key(n);
             client.ok(&format!("GET {key}"));
             client.send(&format!("SET {key} v"));
             assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
-            assert_eq!(client.told(), [key]);
+            assert_eq!(client.next_invalidation(), [key]);
         }
         // Across several shards.
         client.read_all();
         let pairs: Vec<String> = (0..KEYS).map(|n| format!("{} v", key(n))).collect();
         client.send(&format!("MSET {}", pairs.join(" ")));
         assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
-        assert_eq!(client.told_of(KEYS), keys());
+        assert_eq!(client.invalidated_keys(KEYS), keys());
         // In the middle of a pipeline on a single shard.
         let pipeline = ["GET p", "SET p 1", "GET p", "PING"].map(|line| line.split(' ').collect::<Vec<_>>());
         client.conn.send_raw(&pipeline.iter().flat_map(|words| encode(words)).collect::<Vec<_>>()).unwrap();
@@ -146,13 +146,13 @@ fn very_many_own_changes() {
     assert_eq!(client.conn.argv(&pairs), Reply::Simple(b"OK".to_vec()));
     assert_eq!(client.conn.argv(&all("MGET")).items().len(), COUNT);
     assert_eq!(client.conn.argv(&all("DEL")), Reply::Int(COUNT as i64));
-    let told = client.told_of(COUNT);
+    let told = client.invalidated_keys(COUNT);
     assert!(names.iter().all(|name| told.contains(name)));
 }
 
 #[test]
-fn a_block_is_told_behind_its_reply() {
-    everywhere(|server, shards| {
+fn invalidations_from_a_block_follow_its_reply() {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "");
         let mut other = Client::resp2(server);
         // Keys on the local shard, on another shard, and on several.
@@ -164,17 +164,17 @@ fn a_block_is_told_behind_its_reply() {
             }
             client.send("EXEC");
             assert!(matches!(client.conn.read().unwrap(), Reply::Array(replies) if replies.len() == 4), "{spread}");
-            assert_eq!(client.told(), *std::slice::from_ref(&one), "{spread}");
+            assert_eq!(client.next_invalidation(), *std::slice::from_ref(&one), "{spread}");
             other.ok(&format!("MSET {one} x {two} x"));
-            assert_eq!(client.told(), [two], "{spread}: keys read in the block are tracked");
+            assert_eq!(client.next_invalidation(), [two], "{spread}: keys read in the block are tracked");
         }
-        client.heard_nothing(&mut other, shards);
+        client.assert_no_invalidation(&mut other, shards);
     });
 }
 
 #[test]
 fn noloop() {
-    everywhere(|server, shards| {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "NOLOOP");
         let mut other = Client::resp2(server);
         client.read_all();
@@ -183,15 +183,15 @@ fn noloop() {
         }
         let pairs: Vec<String> = (KEYS / 2..KEYS).map(|n| format!("{} v", key(n))).collect();
         client.ok(&format!("MSET {}", pairs.join(" ")));
-        client.heard_nothing(&mut other, shards);
+        client.assert_no_invalidation(&mut other, shards);
         // The client's own changes still end tracking of the key. Changes by others are reported.
         other.ok("SET key:1 v");
-        client.heard_nothing(&mut other, shards);
+        client.assert_no_invalidation(&mut other, shards);
         client.read_all();
         for n in 0..KEYS {
             other.ok(&format!("SET {} v", key(n)));
         }
-        assert_eq!(client.told_of(KEYS), keys());
+        assert_eq!(client.invalidated_keys(KEYS), keys());
         // A flush is always reported.
         client.send("FLUSHALL");
         assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
@@ -201,16 +201,16 @@ fn noloop() {
 
 #[test]
 fn optin() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         let mut client = Client::tracking(server, "OPTIN");
         let mut other = Client::resp2(server);
         let mut change = |client: &mut Client, expected: &[&str]| {
             other.ok("MSET a 1 b 2 c 3 {x}d 4 {x}e 5");
-            assert_eq!(client.told_of(expected.len()), expected.iter().map(|key| key.to_string()).collect());
+            assert_eq!(client.invalidated_keys(expected.len()), expected.iter().map(|key| key.to_string()).collect());
             client.ok("CLIENT CACHING yes");
             client.ok("MGET last:1 last:2");
             other.ok("MSET last:1 1 last:2 2");
-            assert_eq!(client.told_of(2).len(), 2);
+            assert_eq!(client.invalidated_keys(2).len(), 2);
         };
         let mut run = |lines: &[&str], expected: &[&str]| {
             for line in lines {
@@ -238,27 +238,27 @@ fn optin() {
 
 #[test]
 fn optout() {
-    everywhere(|server, shards| {
+    on_all_servers(|server, shards| {
         let mut client = Client::tracking(server, "OPTOUT");
         let mut other = Client::resp2(server);
         client.ok("CLIENT CACHING no");
         client.ok("MGET a b c");
         client.ok("GET d");
         other.ok("MSET a 1 b 2 c 3 d 4");
-        assert_eq!(client.told(), ["d"]);
+        assert_eq!(client.next_invalidation(), ["d"]);
         client.ok("CLIENT CACHING no");
         for line in ["MULTI", "GET a", "GET b", "EXEC", "GET c"] {
             client.ok(line);
         }
         other.ok("MSET a 1 b 2 c 3 d 4");
-        assert_eq!(client.told(), ["c"]);
-        client.heard_nothing(&mut other, shards);
+        assert_eq!(client.next_invalidation(), ["c"]);
+        client.assert_no_invalidation(&mut other, shards);
     });
 }
 
 #[test]
-fn resp2_hears_nothing_on_its_own_connection() {
-    everywhere(|server, _| {
+fn resp2_gets_no_invalidations_on_its_own_connection() {
+    on_all_servers(|server, _| {
         let mut client = Client::resp2(server);
         client.ok("CLIENT TRACKING ON");
         let mut other = Client::resp2(server);
@@ -274,13 +274,13 @@ fn resp2_hears_nothing_on_its_own_connection() {
         client.ok("GET key:1");
         client.ok("HELLO 3");
         other.ok("SET key:1 v");
-        assert_eq!(client.told(), ["key:1"]);
+        assert_eq!(client.next_invalidation(), ["key:1"]);
     });
 }
 
 #[test]
-fn messages_pass_client_reply_off() {
-    everywhere(|server, _| {
+fn invalidations_are_sent_despite_client_reply_off() {
+    on_all_servers(|server, _| {
         let mut client = Client::tracking(server, "");
         let mut other = Client::resp2(server);
         client.send("CLIENT REPLY OFF");
@@ -291,11 +291,11 @@ fn messages_pass_client_reply_off() {
         for n in 0..KEYS {
             other.ok(&format!("SET {} v", key(n)));
         }
-        assert_eq!(client.told_of(KEYS), keys());
+        assert_eq!(client.invalidated_keys(KEYS), keys());
         // Its own changes are reported too.
         client.send("GET key:1");
         client.send("SET key:1 v");
-        assert_eq!(client.told(), ["key:1"]);
+        assert_eq!(client.next_invalidation(), ["key:1"]);
         client.send("CLIENT REPLY ON");
         assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
     });

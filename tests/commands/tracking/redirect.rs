@@ -1,6 +1,6 @@
 //! Tracking with REDIRECT, to clients on any shard.
 
-use super::harness::{Client, KEYS, everywhere, info, key, keys, launch, words};
+use super::harness::{Client, KEYS, on_all_servers, info, key, keys, launch, words};
 use crate::common::conn::Reply;
 use crate::common::{Launch, Server, line_field, wait_until};
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ fn targets(server: &Server, how: &[&str]) -> Vec<Client> {
 
 #[test]
 fn redirected_to_resp3() {
-    everywhere(|server, shards| {
+    on_all_servers(|server, shards| {
         let mut other = Client::resp2(server);
         let mut client = Client::resp2(server);
         for mut target in targets(server, &["HELLO 3"]) {
@@ -26,7 +26,7 @@ fn redirected_to_resp3() {
             for n in 0..KEYS {
                 other.ok(&format!("SET {} v", key(n)));
             }
-            assert_eq!(target.told_of(KEYS), keys());
+            assert_eq!(target.invalidated_keys(KEYS), keys());
             // The null is encoded in the tracking client's protocol.
             other.ok("FLUSHALL");
             let null = Reply::Push(vec![Reply::Bulk(b"invalidate".to_vec()), Reply::NilBulk]);
@@ -34,20 +34,20 @@ fn redirected_to_resp3() {
             // The client's own changes go to the target, and nothing goes to the client itself.
             client.read_all();
             client.ok("MSET key:1 1 key:2 2 key:3 3");
-            assert_eq!(target.told_of(3).len(), 3);
+            assert_eq!(target.invalidated_keys(3).len(), 3);
             assert_eq!(client.cmd("PING"), Reply::Simple(b"PONG".to_vec()));
             client.ok("CLIENT TRACKING OFF");
             other.ok("FLUSHALL");
             client.ok("CLIENT TRACKING ON");
             target.ok("CLIENT TRACKING ON");
-            target.heard_nothing(&mut other, shards);
+            target.assert_no_invalidation(&mut other, shards);
         }
     });
 }
 
 #[test]
 fn redirected_to_a_subscriber_of_resp2() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         let mut other = Client::resp2(server);
         let mut client = Client::resp3(server);
         let message = |items: Reply| {
@@ -87,7 +87,7 @@ fn redirected_to_a_subscriber_of_resp2() {
 
 #[test]
 fn redirected_to_itself() {
-    everywhere(|server, _| {
+    on_all_servers(|server, _| {
         let mut client = Client::resp3(server);
         let mut other = Client::resp2(server);
         let id = client.id();
@@ -97,18 +97,18 @@ fn redirected_to_itself() {
         for n in 0..KEYS / 2 {
             other.ok(&format!("SET {} v", key(n)));
         }
-        assert_eq!(client.told_of(KEYS / 2).len(), KEYS / 2);
+        assert_eq!(client.invalidated_keys(KEYS / 2).len(), KEYS / 2);
         for n in KEYS / 2..KEYS {
             client.send(&format!("SET {} v", key(n)));
             assert_eq!(client.conn.read().unwrap(), Reply::Simple(b"OK".to_vec()));
-            assert_eq!(client.told(), [key(n)]);
+            assert_eq!(client.next_invalidation(), [key(n)]);
         }
     });
 }
 
 #[test]
-fn a_broken_redirection_is_told() {
-    everywhere(|server, _| {
+fn a_broken_redirection_is_reported() {
+    on_all_servers(|server, _| {
         let mut other = Client::resp2(server);
         let mut client = Client::resp3(server);
         for mut target in targets(server, &["HELLO 3"]) {

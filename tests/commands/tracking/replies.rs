@@ -1,11 +1,11 @@
 //! The replies of CLIENT TRACKING and related commands, and how tracking state is reported.
 
-use super::harness::{Client, everywhere, info, words};
+use super::harness::{Client, on_all_servers, info, words};
 use crate::common::{info_number, line_field, wait_until};
 
 #[test]
-fn what_is_refused() {
-    everywhere(|server, _| {
+fn invalid_tracking_options_are_refused() {
+    on_all_servers(|server, _| {
         let mut client = Client::resp2(server);
         let switch = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode.";
         let opt = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.";
@@ -66,8 +66,8 @@ fn what_is_refused() {
 }
 
 #[test]
-fn what_is_shown() {
-    everywhere(|server, _| {
+fn tracking_state_is_reported() {
+    on_all_servers(|server, _| {
         let mut other = Client::resp2(server);
         let id = other.id();
         let mut client = Client::resp2(server);

@@ -2,12 +2,12 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Family, Gen, Known, Rule, rule, with, words};
+use crate::generator::{Args, Family, Gen, KnownDifference, Rule, rule, with, words};
 
 pub const FAMILY: Family = Family { name: "bitmap", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         reason: "BITCOUNT and BITPOS of a key that is not there look at their other arguments from Redis 7.2 on",
         matches: |args, redis, basalt| {
             (args[0].eq_ignore_ascii_case(b"BITCOUNT") || args[0].eq_ignore_ascii_case(b"BITPOS"))
@@ -15,7 +15,7 @@ const KNOWN: &[Known] = &[
                 && matches!(basalt, Reply::Error(text) if text.starts_with(b"ERR"))
         },
     },
-    Known {
+    KnownDifference {
         reason: "BITCOUNT takes a start without an end from Valkey 8 on",
         matches: |args, redis, _| {
             args[0].eq_ignore_ascii_case(b"BITCOUNT") && args.len() == 3 && matches!(redis, Reply::Error(_))

@@ -1,12 +1,12 @@
 //! Generates connection commands, unknown commands, arity errors, and malformed requests.
 
 use crate::common::conn::{Reply, encode};
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
 pub const FAMILY: Family =
     Family { name: "connection", rules: RULES, special: Some((15, raw)), known: KNOWN, check_dumps: false };
 
-const KNOWN: &[Known] = &[Known {
+const KNOWN: &[KnownDifference] = &[KnownDifference {
     reason: "HELLO looks at all of its options before it authenticates from Redis 7.2 on",
     matches: |args, redis, basalt| {
         args[0].eq_ignore_ascii_case(b"HELLO")
@@ -283,7 +283,7 @@ const RULES: &[Rule] = &[
         let value = g.value();
         with(words("ECHO"), [value])
     }),
-    ruled(8, Compare::Through(anonymous_hello), hello),
+    rule_with(8, Compare::Normalised(anonymous_hello), hello),
     rule(5, |g| {
         let db = if g.rng.chance(3) { g.int() } else { g.rng.below(16).to_string().into_bytes() };
         with(words("SELECT"), [db])
@@ -291,7 +291,7 @@ const RULES: &[Rule] = &[
     rule(3, |_| words("RESET")),
     rule(3, |g| words(g.rng.pick(&["AUTH pw", "AUTH default pw", "AUTH nobody pw", "AUTH a b c"]))),
     rule(12, client),
-    ruled(1, Compare::Kind, |g| {
+    rule_with(1, Compare::Kind, |g| {
         words(g.rng.pick(&["CLIENT ID", "CLIENT LIST", "CLIENT INFO", "CLIENT LIST TYPE normal"]))
     }),
     rule(10, wrong_arity),
@@ -309,7 +309,7 @@ const RULES: &[Rule] = &[
         let keys = g.keys(count);
         with(words("MGET"), keys)
     }),
-    ruled(1, Compare::Within(2), |g| {
+    rule_with(1, Compare::Within(2), |g| {
         let key = g.key();
         with(words("TTL"), [key])
     }),

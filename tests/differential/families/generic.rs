@@ -1,7 +1,7 @@
 //! Generates generic key commands: existence, expiry, renaming, copies, DUMP and RESTORE, SCAN, OBJECT.
 
 use super::{set_some_value, set_with_options};
-use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
 
 pub const FAMILY: Family =
     Family { name: "generic", rules: RULES, special: Some((40, scan)), known: &[], check_dumps: true };
@@ -117,22 +117,22 @@ const RULES: &[Rule] = &[
     rule(3, |g| on_keys(g, "TOUCH")),
     rule(3, |g| on_key(g, "TYPE")),
     rule(16, expire),
-    ruled(4, Compare::Within(2), |g| on_key(g, "TTL")),
-    ruled(4, Compare::Within(2000), |g| on_key(g, "PTTL")),
-    ruled(3, Compare::Within(2), |g| on_key(g, "EXPIRETIME")),
-    ruled(3, Compare::Within(2000), |g| on_key(g, "PEXPIRETIME")),
+    rule_with(4, Compare::Within(2), |g| on_key(g, "TTL")),
+    rule_with(4, Compare::Within(2000), |g| on_key(g, "PTTL")),
+    rule_with(3, Compare::Within(2), |g| on_key(g, "EXPIRETIME")),
+    rule_with(3, Compare::Within(2000), |g| on_key(g, "PEXPIRETIME")),
     rule(4, |g| on_key(g, "PERSIST")),
-    ruled(2, Compare::AnyOrder, |g| {
+    rule_with(2, Compare::AnyOrder, |g| {
         let pattern = g.pattern();
         with(words("KEYS"), [pattern])
     }),
-    ruled(1, Compare::Kind, |_| words("RANDOMKEY")),
+    rule_with(1, Compare::Kind, |_| words("RANDOMKEY")),
     rule(4, |g| on_key(g, "OBJECT ENCODING")),
     rule(1, |g| on_key(g, "OBJECT FREQ")),
-    ruled(1, Compare::Within(2_000_000_000), |g| on_key(g, "OBJECT IDLETIME")),
-    ruled(1, Compare::Kind, |g| on_key(g, "OBJECT REFCOUNT")),
+    rule_with(1, Compare::Within(2_000_000_000), |g| on_key(g, "OBJECT IDLETIME")),
+    rule_with(1, Compare::Kind, |g| on_key(g, "OBJECT REFCOUNT")),
     rule(1, |g| on_key(g, "OBJECT NOSUCH")),
-    ruled(3, DUMP, |g| on_key(g, "DUMP")),
+    rule_with(3, DUMP, |g| on_key(g, "DUMP")),
     rule(8, restore),
     rule(7, copy),
     rule(6, |g| on_two(g, "RENAME")),
@@ -143,7 +143,7 @@ const RULES: &[Rule] = &[
     }),
     rule(5, |g| on_key(g, "GET")),
     // DBSIZE includes expired keys that have not been removed yet.
-    ruled(1, Compare::Kind, |_| words("DBSIZE")),
+    rule_with(1, Compare::Kind, |_| words("DBSIZE")),
     rule(1, |g| {
         let cursor = g.rng.pick(&["abc", "1x", "18446744073709551616", "1.5"]);
         with(words("SCAN"), [cursor.as_bytes().to_vec()])

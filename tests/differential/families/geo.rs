@@ -2,11 +2,11 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 
 pub const FAMILY: Family = Family { name: "geo", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[Known {
+const KNOWN: &[KnownDifference] = &[KnownDifference {
     reason: "places equally far away stay in the order in which they were found, where Redis leaves it to its sorting",
     matches: |args, redis, basalt| match (redis, basalt) {
         (Reply::Array(there), Reply::Array(here)) if args[0].to_ascii_uppercase().starts_with(b"GEO") => {
@@ -94,7 +94,7 @@ enum Reach {
     Any,
     /// Continental scale at most. redis-server fails an assertion if it stores a point that a worldwide search found
     /// twice.
-    OfAContinent,
+    Continental,
 }
 
 fn length(g: &mut Gen, reach: Reach) -> Vec<u8> {
@@ -154,7 +154,7 @@ fn geosearchstore(g: &mut Gen) -> Args {
     let distances = g.rng.chance(2);
     let to = if distances { distances_key(g) } else { to };
     let mut args = with(words("GEOSEARCHSTORE"), [to, from]);
-    figure(g, &mut args, Reach::OfAContinent);
+    figure(g, &mut args, Reach::Continental);
     if distances {
         args.push(g.spelled("STOREDIST"));
     }
@@ -172,7 +172,7 @@ fn georadius(g: &mut Gen) -> Args {
     } else {
         args.extend(point(g));
     }
-    let reach = if stores { Reach::OfAContinent } else { Reach::Any };
+    let reach = if stores { Reach::Continental } else { Reach::Any };
     args.extend([length(g, reach), unit(g)]);
     if stores {
         if g.rng.chance(2) {
@@ -225,5 +225,5 @@ const RULES: &[Rule] = &[
     rule(1, |g| on_key(g, "ZCARD")),
     rule(1, |g| on_key(g, "DEL")),
     rule(1, |g| on_key(g, "OBJECT ENCODING")),
-    ruled(1, Compare::Kind, |g| words(&format!("HELLO {}", 2 + g.rng.below(2)))),
+    rule_with(1, Compare::Kind, |g| words(&format!("HELLO {}", 2 + g.rng.below(2)))),
 ];

@@ -1,19 +1,19 @@
 //! Generates the hash commands that Redis 7.0 has.
 
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
 pub const FAMILY: Family =
     Family { name: "hash", rules: RULES, special: Some((60, special)), known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         reason: "the field is random",
         matches: |args, redis, basalt| {
             args[0].eq_ignore_ascii_case(b"HRANDFIELD") && matches!((redis, basalt), (Reply::Bulk(_), Reply::Bulk(_)))
         },
     },
-    Known {
+    KnownDifference {
         reason: "HSCAN visits a hash in another order, in portions of its own",
         matches: |args, redis, basalt| {
             args[0].eq_ignore_ascii_case(b"HSCAN") && matches!((redis, basalt), (Reply::Array(_), Reply::Array(_)))
@@ -109,7 +109,7 @@ fn edge(g: &mut Gen) -> Vec<u8> {
 }
 
 /// Requests all fields with HRANDFIELD, so both servers return the same set.
-fn all_by_chance(g: &mut Gen) -> Args {
+fn hrandfield_all(g: &mut Gen) -> Args {
     // This command is never mutated, because without its count it returns a random field.
     let key = g.key();
     with(words("HRANDFIELD"), [key, b"100000".to_vec()])
@@ -167,11 +167,11 @@ const RULES: &[Rule] = &[
             vec![field, by]
         })
     }),
-    ruled(4, Compare::Through(in_pairs), |g| on(g, "HGETALL", nothing)),
-    ruled(2, Compare::AnyOrder, |g| on(g, "HKEYS", nothing)),
-    ruled(2, Compare::AnyOrder, |g| on(g, "HVALS", nothing)),
-    ruled(3, Compare::Shape, |g| on(g, "HRANDFIELD", random)),
-    ruled(1, Compare::AnyOrder, all_by_chance),
+    rule_with(4, Compare::Normalised(in_pairs), |g| on(g, "HGETALL", nothing)),
+    rule_with(2, Compare::AnyOrder, |g| on(g, "HKEYS", nothing)),
+    rule_with(2, Compare::AnyOrder, |g| on(g, "HVALS", nothing)),
+    rule_with(3, Compare::Shape, |g| on(g, "HRANDFIELD", random)),
+    rule_with(1, Compare::AnyOrder, hrandfield_all),
     rule(3, |g| on(g, "HSCAN", scan)),
     rule(2, |g| on(g, "SET", |g| vec![g.value()])),
     rule(2, |g| on(g, "DEL", nothing)),

@@ -1,6 +1,6 @@
 //! Generates HyperLogLog commands.
 
-use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
 
 pub const FAMILY: Family =
     Family { name: "hyperloglog", rules: RULES, special: Some((80, special)), known: &[], check_dumps: true };
@@ -68,7 +68,7 @@ const RULES: &[Rule] = &[
     rule(1, |g| on(g, "SET", |g| vec![damaged(g)])),
     rule(1, |g| on(g, "HSET", |_| words("f v"))),
     rule(1, |g| on(g, "EXPIRE", |g| vec![g.ttl(1000)])),
-    ruled(1, Compare::Within(2), |g| on(g, "TTL", |_| Vec::new())),
+    rule_with(1, Compare::Within(2), |g| on(g, "TTL", |_| Vec::new())),
     rule(1, |g| {
         let keys = g.keys(2);
         with(with(words("COPY"), keys), words("REPLACE"))

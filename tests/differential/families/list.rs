@@ -2,13 +2,13 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
 pub const FAMILY: Family =
     Family { name: "list", rules: RULES, special: Some((60, special)), known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         reason: "a small list is a listpack from Redis 7.2 on",
         matches: |args, redis, basalt| {
             args[0].eq_ignore_ascii_case(b"OBJECT")
@@ -16,7 +16,7 @@ const KNOWN: &[Known] = &[
                 && *basalt == Reply::Bulk(b"listpack".to_vec())
         },
     },
-    Known {
+    KnownDifference {
         reason: "Redis 7.2 refuses the RANK that has no opposite",
         matches: |args, _, basalt| {
             args[0].eq_ignore_ascii_case(b"LPOS")

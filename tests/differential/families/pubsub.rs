@@ -1,20 +1,20 @@
 //! Generates Pub/Sub commands: every kind of subscription under both protocols, and messages from a second connection.
 
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Step, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Step, with, words};
 
 pub const FAMILY: Family =
     Family { name: "pubsub", rules: &[], special: Some((1, step)), known: KNOWN, check_dumps: false };
 
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         reason: "of several subscriptions the order in which they end is free",
         matches: |args, redis, basalt| {
             let name = args[0].to_ascii_uppercase();
             args.len() == 1 && name.ends_with(b"UNSUBSCRIBE") && names_sorted(redis) == names_sorted(basalt)
         },
     },
-    Known {
+    KnownDifference {
         reason: "a client's own message comes after the reply to its PUBLISH from Redis 7.2 on",
         matches: |args, redis, basalt| {
             args[0].to_ascii_uppercase().ends_with(b"PUBLISH") && heard_sorted(redis) == heard_sorted(basalt)

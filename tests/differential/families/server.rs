@@ -2,26 +2,26 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 
 pub const FAMILY: Family = Family { name: "server", rules: RULES, special: None, known: KNOWN, check_dumps: false };
 
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         reason: "the port is chosen at start-up",
         matches: |args, _, basalt| {
             let of_port = args.len() == 4 && args[2] == b"port";
             of_port && matches!(basalt, Reply::Error(text) if text.ends_with(b"can't set immutable config"))
         },
     },
-    Known {
+    KnownDifference {
         reason: "LOLWUT is each server's own picture",
         matches: |args, redis, basalt| {
             let drawn = |reply: &Reply| matches!(reply, Reply::Bulk(_));
             args[0].eq_ignore_ascii_case(b"LOLWUT") && drawn(redis) && drawn(basalt)
         },
     },
-    Known {
+    KnownDifference {
         reason: "COMMAND GETKEYS needs an argument after the command name in Redis 7.0, but not in 7.2",
         matches: |args, redis, _| {
             args.len() == 3
@@ -307,15 +307,15 @@ fn command_info(g: &mut Gen) -> Args {
 const RULES: &[Rule] = &[
     rule(10, set_some_value),
     rule(12, config_set),
-    ruled(10, Compare::Through(pairs_sorted), config_get),
+    rule_with(10, Compare::Normalised(pairs_sorted), config_get),
     rule(8, getkeys),
-    ruled(6, Compare::Through(command_keys), command_info),
-    ruled(3, Compare::Through(command_flags), command_info),
+    rule_with(6, Compare::Normalised(command_keys), command_info),
+    rule_with(3, Compare::Normalised(command_flags), command_info),
     rule(15, odd_or_wrong),
-    ruled(2, Compare::Through(help_heading), help),
-    ruled(6, Compare::Kind, only_kind),
-    ruled(1, Compare::Shape, |_| words("TIME")),
-    ruled(3, Compare::Kind, |g| {
+    rule_with(2, Compare::Normalised(help_heading), help),
+    rule_with(6, Compare::Kind, only_kind),
+    rule_with(1, Compare::Shape, |_| words("TIME")),
+    rule_with(3, Compare::Kind, |g| {
         let key = g.key();
         with(words("MEMORY USAGE"), [key])
     }),

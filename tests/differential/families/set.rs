@@ -5,12 +5,12 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
 pub const FAMILY: Family =
     Family { name: "set", rules: RULES, special: Some((25, sequence)), known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[Known {
+const KNOWN: &[KnownDifference] = &[KnownDifference {
     reason: "small sets that are not of integers alone have an encoding of their own, listpack, from Redis 7.2 on",
     matches: |args, redis, basalt| args[0].eq_ignore_ascii_case(b"OBJECT") && is_newer_encoding(redis, basalt),
 }];
@@ -169,7 +169,7 @@ fn sequence(g: &mut Gen) -> Step {
                 steps.push(exact(line));
             }
             steps.push(exact(format!("EXISTS {name}")));
-            steps.push(Step::Command(words("EXEC"), Compare::Through(with_counts)));
+            steps.push(Step::Command(words("EXEC"), Compare::Normalised(with_counts)));
         }
         // A full scan in one call.
         2 => {
@@ -182,7 +182,7 @@ fn sequence(g: &mut Gen) -> Step {
                 let pattern = g.rng.pick(&["*", "m*", "1*", "m[1-3]?", "nothing", "*9"]);
                 scan.extend([g.spelled("MATCH"), pattern.as_bytes().to_vec()]);
             }
-            steps.push(Step::Command(scan, Compare::Through(sorted_walk)));
+            steps.push(Step::Command(scan, Compare::Normalised(sorted_walk)));
             steps.push(exact(format!("DEL {name}")));
         }
         // Modifying a set keeps its TTL, and storing into it clears the TTL.
@@ -255,15 +255,15 @@ const RULES: &[Rule] = &[
         let (key, members) = (g.key(), members(g, 5));
         with(with(words("SMISMEMBER"), [key]), members)
     }),
-    ruled(6, Compare::AnyOrder, |g| on_key(g, "SMEMBERS")),
-    ruled(7, Compare::AnyOrder, |g| on_keys(g, "SINTER")),
-    ruled(7, Compare::AnyOrder, |g| on_keys(g, "SUNION")),
-    ruled(7, Compare::AnyOrder, |g| on_keys(g, "SDIFF")),
+    rule_with(6, Compare::AnyOrder, |g| on_key(g, "SMEMBERS")),
+    rule_with(7, Compare::AnyOrder, |g| on_keys(g, "SINTER")),
+    rule_with(7, Compare::AnyOrder, |g| on_keys(g, "SUNION")),
+    rule_with(7, Compare::AnyOrder, |g| on_keys(g, "SDIFF")),
     rule(18, store),
     rule(8, sintercard),
-    ruled(3, Compare::AnyOrder, spop),
-    ruled(3, Compare::Shape, |g| on_key(g, "SRANDMEMBER")),
-    ruled(6, Compare::Shape, |g| {
+    rule_with(3, Compare::AnyOrder, spop),
+    rule_with(3, Compare::Shape, |g| on_key(g, "SRANDMEMBER")),
+    rule_with(6, Compare::Shape, |g| {
         let (key, count) = (g.key(), some_count(g));
         with(words("SRANDMEMBER"), [key, count])
     }),

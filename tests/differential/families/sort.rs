@@ -3,12 +3,12 @@
 //! Where Redis leaves the order undefined (an unsorted set, equal strings), replies are compared without order.
 
 use super::set::is_newer_encoding;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
 pub const FAMILY: Family =
     Family { name: "sort", rules: RULES, special: Some((2, sort_or_block)), known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[Known {
+const KNOWN: &[KnownDifference] = &[KnownDifference {
     reason: "small lists and sets have an encoding of their own, listpack, from Redis 7.2 on",
     matches: |args, redis, basalt| args[0].eq_ignore_ascii_case(b"OBJECT") && is_newer_encoding(redis, basalt),
 }];

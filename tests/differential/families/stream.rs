@@ -2,13 +2,13 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
 pub const FAMILY: Family =
     Family { name: "stream", rules: RULES, special: Some((40, special)), known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         reason: "XREAD has the ID + from Redis 7.4 on",
         matches: |args, redis, basalt| {
             args[0].eq_ignore_ascii_case(b"XREAD")
@@ -17,7 +17,7 @@ const KNOWN: &[Known] = &[
                 && !matches!(basalt, Reply::Bulk(_))
         },
     },
-    Known {
+    KnownDifference {
         reason: "XREADGROUP has an error of its own for the ID + from Redis 7.4 on",
         matches: |args, redis, basalt| {
             args[0].eq_ignore_ascii_case(b"XREADGROUP")
@@ -26,11 +26,11 @@ const KNOWN: &[Known] = &[
                 && matches!(basalt, Reply::Error(text) if text.starts_with(b"ERR The + ID is meaningless"))
         },
     },
-    Known {
+    KnownDifference {
         reason: "the error for unbalanced keys and IDs names XREADGROUP from Redis 7.2 on",
         matches: |_, redis, basalt| same_but_for_texts(redis, basalt),
     },
-    Known {
+    KnownDifference {
         reason: "XSETID looks at the greatest deleted ID too, and first, from Redis 7.2 on",
         matches: |args, redis, basalt| {
             args[0].eq_ignore_ascii_case(b"XSETID")
@@ -39,7 +39,7 @@ const KNOWN: &[Known] = &[
                         && matches!(basalt, Reply::Error(text) if text.ends_with(b"smaller than current max_deleted_entry_id")))
         },
     },
-    Known {
+    KnownDifference {
         reason: "XADD has its own error for an exhausted millisecond from Redis 7.2 on; 7.0 reports an unrelated earlier error",
         matches: |args, redis, basalt| {
             let is = |reply: &Reply, start: &[u8]| matches!(reply, Reply::Error(text) if text.starts_with(start));
@@ -436,7 +436,7 @@ fn counted_reads(g: &mut Gen) -> Args {
     words("XLEN counted")
 }
 
-const TIMELESS: Compare = Compare::Through(timeless);
+const TIMELESS: Compare = Compare::Normalised(timeless);
 
 const RULES: &[Rule] = &[
     rule(1, set_some_value),
@@ -504,17 +504,17 @@ const RULES: &[Rule] = &[
     rule(10, xclaim),
     rule(6, xautoclaim),
     rule(2, counted_reads),
-    ruled(8, TIMELESS, xpending),
-    ruled(4, TIMELESS, |g| with(words("XINFO"), [g.spelled("STREAM"), key(g)])),
-    ruled(4, TIMELESS, |g| {
+    rule_with(8, TIMELESS, xpending),
+    rule_with(4, TIMELESS, |g| with(words("XINFO"), [g.spelled("STREAM"), key(g)])),
+    rule_with(4, TIMELESS, |g| {
         let mut args = with(words("XINFO"), [g.spelled("STREAM"), key(g), g.spelled("FULL")]);
         if g.rng.chance(2) {
             args.extend([g.spelled("COUNT"), count(g)]);
         }
         args
     }),
-    ruled(4, TIMELESS, |g| with(words("XINFO"), [g.spelled("GROUPS"), key(g)])),
-    ruled(4, TIMELESS, |g| with(words("XINFO"), [g.spelled("CONSUMERS"), key(g), group(g)])),
+    rule_with(4, TIMELESS, |g| with(words("XINFO"), [g.spelled("GROUPS"), key(g)])),
+    rule_with(4, TIMELESS, |g| with(words("XINFO"), [g.spelled("CONSUMERS"), key(g), group(g)])),
     rule(1, |g| with(words("COMMAND GETKEYS XREADGROUP GROUP g c STREAMS"), [key(g), key(g), id(g), id(g)])),
     rule(1, |g| {
         let entries = g.rng.pick(&["5", "10", "100", "0", "1"]);

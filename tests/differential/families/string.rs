@@ -2,12 +2,12 @@
 
 use super::{set_some_value, set_with_options};
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 
 pub const FAMILY: Family = Family { name: "string", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
 /// Redis digests an expired key's value until the key is accessed or active expiry reaches it.
-const KNOWN: &[Known] = &[Known {
+const KNOWN: &[KnownDifference] = &[KnownDifference {
     reason: "DEBUG DIGEST-VALUE shows no expired values",
     matches: |args, _, basalt| {
         args[0].eq_ignore_ascii_case(b"DEBUG") && *basalt == Reply::Array(vec![Reply::Simple(vec![b'0'; 40])])
@@ -135,7 +135,7 @@ const RULES: &[Rule] = &[
         let key = g.key();
         with(words("OBJECT ENCODING"), [key])
     }),
-    ruled(3, Compare::Within(2), |g| on_key(g, "TTL")),
-    ruled(2, Compare::Within(2000), |g| on_key(g, "PTTL")),
+    rule_with(3, Compare::Within(2), |g| on_key(g, "TTL")),
+    rule_with(2, Compare::Within(2000), |g| on_key(g, "PTTL")),
     rule(1, |g| on_key(g, "DEBUG DIGEST-VALUE")),
 ];

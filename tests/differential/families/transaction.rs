@@ -2,12 +2,12 @@
 //! that touches watched keys.
 
 use super::{bitmap, generic, set_some_value, string};
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, Step, rule, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
 pub const FAMILY: Family =
     Family { name: "transaction", rules: RULES, special: Some((2, sequence)), known: KNOWN, check_dumps: false };
 
-const KNOWN: &[Known] = &[];
+const KNOWN: &[KnownDifference] = &[];
 
 /// Commands with intended reply differences. Their own families recognise these, which is not possible inside a block.
 const NOT_IN_BLOCKS: [&[u8]; 3] = [b"BITCOUNT", b"BITPOS", b"DEBUG"];
@@ -29,7 +29,7 @@ fn queued(g: &mut Gen) -> Args {
         return odd(g);
     }
     if g.rng.chance(6) {
-        return beside_keys(g);
+        return keyless(g);
     }
     exact(g)
 }
@@ -67,7 +67,7 @@ fn odd(g: &mut Gen) -> Args {
     words(g.rng.pick(&LINES))
 }
 
-fn beside_keys(g: &mut Gen) -> Args {
+fn keyless(g: &mut Gen) -> Args {
     const LINES: [&str; 22] = [
         "PING",
         "PING hello",

@@ -2,13 +2,13 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
-use crate::generator::{Args, Compare, Family, Gen, Known, Rule, rule, ruled, with, words};
+use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 use basalt::types::numbers::general_17;
 
 pub const FAMILY: Family = Family { name: "zset", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
-const KNOWN: &[Known] = &[
-    Known {
+const KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         reason: "lexical ranges are undefined with mixed scores, and depend on the skiplist's structure in Redis",
         matches: |args, redis, basalt| {
             let by_name = args.iter().any(|arg| arg.to_ascii_uppercase().windows(3).any(|word| word == b"LEX"));
@@ -18,11 +18,11 @@ const KNOWN: &[Known] = &[
             by_name && mixed && same_kind
         },
     },
-    Known {
+    KnownDifference {
         reason: "scores use the shortest exact form from Redis 7.2 on",
         matches: |_, redis, basalt| same_but_for_digits(redis, basalt),
     },
-    Known {
+    KnownDifference {
         reason: "Redis 7.0 reports an out-of-range timeout as negative",
         matches: |args, redis, basalt| {
             args.iter().any(|arg| arg == b"1e400")
@@ -30,7 +30,7 @@ const KNOWN: &[Known] = &[
                 && *basalt == Reply::Error(b"ERR timeout is out of range".to_vec())
         },
     },
-    Known {
+    KnownDifference {
         reason: "ZRANK and ZREVRANK have an option from Redis 7.2 on",
         matches: |args, redis, basalt| {
             args.len() == 4
@@ -420,9 +420,9 @@ pub const RULES: &[Rule] = &[
     rule(3, zmpop),
     rule(1, bzmpop),
     rule(1, bzpop),
-    ruled(1, Compare::Kind, |g| on_key(g, "ZRANDMEMBER")),
-    ruled(3, Compare::Shape, zrandmember),
-    ruled(4, Compare::Through(scanned), zscan),
+    rule_with(1, Compare::Kind, |g| on_key(g, "ZRANDMEMBER")),
+    rule_with(3, Compare::Shape, zrandmember),
+    rule_with(4, Compare::Normalised(scanned), zscan),
     rule(2, |g| on_key(g, "DEL")),
     rule(2, |g| on_key(g, "OBJECT ENCODING")),
     rule(1, |g| with(words("COPY"), g.keys(2))),
@@ -431,5 +431,5 @@ pub const RULES: &[Rule] = &[
         let (args, ttl) = (on_key(g, "EXPIRE"), g.ttl(1000));
         with(args, [ttl])
     }),
-    ruled(1, Compare::Kind, |g| words(&format!("HELLO {}", 2 + g.rng.below(2)))),
+    rule_with(1, Compare::Kind, |g| words(&format!("HELLO {}", 2 + g.rng.below(2)))),
 ];

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(2);
-const PATIENCE: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The replication ID of every fake history.
 pub const ID: &str = "0123456789abcdef0123456789abcdef01234567";
@@ -139,7 +139,7 @@ pub fn full_resync(offset: i64, form: SnapshotFraming, snapshot: &[u8], stream: 
 /// Fetches the RDB snapshot that a node sends to a replica.
 pub fn take_snapshot(port: u16) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(READ_TIMEOUT))?;
     stream.write_all(b"REPLCONF capa eof capa psync2\r\n")?;
     let mut reader = BufReader::new(stream.try_clone()?);
     // PSYNC is refused while an earlier reply is pending.

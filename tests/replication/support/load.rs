@@ -31,7 +31,7 @@ const KEYS: usize = 2000;
 /// Maximum commands per pipeline.
 const PIPELINE: usize = 40;
 /// Reply timeout, after which the load reconnects to a paused server.
-const REPLY_BOUND: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The kinds of commands that a load includes.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ pub struct Mix {
     /// PFCOUNT, whose estimate redis-server caches in the value even on a replica.
     pub counts: bool,
     /// Keys that expire within half a second.
-    pub short_lives: bool,
+    pub short_ttls: bool,
     /// Values of some kilobytes, so that all keys together are many megabytes.
     pub large: bool,
     /// A pause after each pipeline, so that the load does not saturate the machine.
@@ -55,7 +55,7 @@ impl Mix {
         flush: true,
         flush_all: false,
         counts: true,
-        short_lives: true,
+        short_ttls: true,
         large: false,
         pause: Duration::from_millis(2),
     };
@@ -101,7 +101,7 @@ impl Load {
     }
 
     /// Sets the port for future connections.
-    pub fn turn_to(&self, port: u16) {
+    pub fn set_port(&self, port: u16) {
         self.port.store(port, Ordering::SeqCst);
     }
 
@@ -109,7 +109,7 @@ impl Load {
     #[track_caller]
     pub fn wait_for(&self, more: u64) {
         let goal = self.acknowledged() + more;
-        crate::common::wait_up_to(crate::common::PATIENCE * 2, "writes are acknowledged", || {
+        crate::common::wait_up_to(crate::common::WAIT_TIMEOUT * 2, "writes are acknowledged", || {
             self.acknowledged() >= goal
         });
     }
@@ -139,7 +139,7 @@ fn drive(make: &mut Commands, port: &AtomicU16, stopping: &AtomicBool, acknowled
         let Some(open) = &mut conn else {
             match Conn::try_open(&format!("127.0.0.1:{}", port.load(Ordering::SeqCst))) {
                 Ok(made) => {
-                    made.set_timeout(REPLY_BOUND);
+                    made.set_timeout(REPLY_TIMEOUT);
                     report.connections += 1;
                     conn = Some(made);
                 }
@@ -294,7 +294,7 @@ impl Commands {
     fn plain(&mut self) -> Args {
         let (key, other, value) = (self.key(), self.key(), self.inner.short_value());
         let line = |line: &str| with(words(line), []);
-        let short = if self.mix.short_lives { self.inner.rng.between(1, 500) } else { 100_000_000 };
+        let short = if self.mix.short_ttls { self.inner.rng.between(1, 500) } else { 100_000_000 };
         let life = if self.inner.rng.chance(2) { short } else { 100_000_000 }.to_string().into_bytes();
         match self.inner.rng.below(24) {
             0..=5 if self.mix.large => with(line("SET"), [key, vec![b'l'; 1000 + self.inner.rng.below(3000)]]),

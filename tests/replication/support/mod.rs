@@ -13,7 +13,7 @@ pub use sync::{wait_link_up, wait_synced, wait_synced_to};
 /// Runs each case in its own thread, to completion, and reports those that failed. `BASALT_REPLICATION_CASES` selects
 /// the cases whose printed name contains its value.
 #[track_caller]
-pub fn at_once<C: std::fmt::Debug + Send>(cases: Vec<C>, run: impl Fn(&C) + Sync) {
+pub fn in_parallel<C: std::fmt::Debug + Send>(cases: Vec<C>, run: impl Fn(&C) + Sync) {
     let only = std::env::var("BASALT_REPLICATION_CASES").unwrap_or_default();
     let cases = cases.into_iter().map(|case| (format!("{case:?}"), case)).filter(|(name, _)| name.contains(&only));
     let failed: Vec<String> = std::thread::scope(|scope| {

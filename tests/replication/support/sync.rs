@@ -1,18 +1,18 @@
 //! Waits until replicas have their primary's data, and reports the differences if they never do.
 
 use crate::common::node::{Info, Node};
-use crate::common::{Conn, PATIENCE, Reply, wait_up_to};
+use crate::common::{Conn, WAIT_TIMEOUT, Reply, wait_up_to};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 /// Long enough for a full resync under load on a busy machine.
-const BOUND: Duration = PATIENCE.saturating_mul(3);
+const SYNC_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_mul(3);
 const DATABASES: usize = 16;
 
 #[track_caller]
 pub fn wait_link_up(replica: &Node) {
-    wait_up_to(BOUND, &format!("port {} has its link up", replica.port), || {
+    wait_up_to(SYNC_TIMEOUT, &format!("port {} has its link up", replica.port), || {
         replica.try_info().is_ok_and(|info| info.link_up())
     });
 }
@@ -39,9 +39,9 @@ pub fn wait_synced_to(primary: u16, replicas: &[u16]) {
     };
     let start = std::time::Instant::now();
     while !equal(&mut last) {
-        if start.elapsed() > BOUND {
+        if start.elapsed() > SYNC_TIMEOUT {
             let details = replicas.iter().map(|&replica| differences(primary, replica)).collect::<Vec<_>>();
-            panic!("not synced after {BOUND:?}: {last}\n{}", details.join("\n"));
+            panic!("not synced after {SYNC_TIMEOUT:?}: {last}\n{}", details.join("\n"));
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -49,7 +49,7 @@ pub fn wait_synced_to(primary: u16, replicas: &[u16]) {
 
 /// Returns the current difference between the nodes, if any. Offsets are compared first.
 fn compare(primary: u16, replicas: &[u16]) -> io::Result<Option<String>> {
-    let mut conn = patient(primary)?;
+    let mut conn = connect_with_long_timeout(primary)?;
     // Remove expired keys first, so that no node is compared in the middle of expiring them.
     for db in 0..DATABASES {
         ask(&mut conn, &["SELECT", &db.to_string()])?;
@@ -58,7 +58,7 @@ fn compare(primary: u16, replicas: &[u16]) -> io::Result<Option<String>> {
     let offset = Info::from(&mut conn)?.offset();
     let mut others = Vec::new();
     for &replica in replicas {
-        let mut other = patient(replica)?;
+        let mut other = connect_with_long_timeout(replica)?;
         let info = Info::from(&mut other)?;
         if !info.link_up() {
             return Ok(Some(format!("the link of {replica} is down")));
@@ -93,9 +93,9 @@ fn compare(primary: u16, replicas: &[u16]) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-fn patient(port: u16) -> io::Result<Conn> {
+fn connect_with_long_timeout(port: u16) -> io::Result<Conn> {
     let conn = Conn::try_open(&format!("127.0.0.1:{port}"))?;
-    conn.set_timeout(PATIENCE);
+    conn.set_timeout(WAIT_TIMEOUT);
     Ok(conn)
 }
 
@@ -143,7 +143,7 @@ fn values(conn: &mut Conn) -> io::Result<BTreeMap<Key, Reply>> {
         conn.send(if is_sorted_set { &request[..] } else { &digest[..] })?;
         *value = match conn.read()? {
             // Some servers print large scores as integers, and others with an exponent.
-            Reply::Array(items) => Reply::Array(items.into_iter().map(of_one_form).collect()),
+            Reply::Array(items) => Reply::Array(items.into_iter().map(normalise_number).collect()),
             digest => digest,
         };
     }
@@ -151,7 +151,7 @@ fn values(conn: &mut Conn) -> io::Result<BTreeMap<Key, Reply>> {
 }
 
 /// Normalises a numeric string to Rust's formatting.
-fn of_one_form(item: Reply) -> Reply {
+fn normalise_number(item: Reply) -> Reply {
     let number = std::str::from_utf8(&item.bytes()).ok().and_then(|text| text.parse::<f64>().ok());
     number.map_or(item, |number| Reply::Bulk(number.to_string().into_bytes()))
 }
@@ -164,7 +164,7 @@ fn times(conn: &mut Conn) -> io::Result<BTreeMap<Key, Reply>> {
 /// Lists some keys that differ, for a failure message.
 fn differences(primary: u16, replica: u16) -> String {
     let contents = |port: u16| {
-        let mut conn = patient(port)?;
+        let mut conn = connect_with_long_timeout(port)?;
         Ok::<_, io::Error>((of_every_key(&mut conn, "GET")?, times(&mut conn)?))
     };
     let (here, there) = match (contents(primary), contents(replica)) {

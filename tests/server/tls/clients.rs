@@ -59,7 +59,7 @@ fn protocols_and_ciphers_are_chosen_as_configured() {
 }
 
 #[test]
-fn what_cannot_be_followed_is_refused_with_the_reason() {
+fn unsupported_settings_are_refused_with_the_reason() {
     let pki = Pki::new();
     pki.run("openssl pkcs8 -topk8 -v2 aes256 -in server.key -out aes.key -passout pass:right");
     pki.run("openssl pkcs8 -topk8 -v2 des3 -in server.key -out des.key -passout pass:right");
@@ -88,7 +88,7 @@ fn what_cannot_be_followed_is_refused_with_the_reason() {
 }
 
 #[test]
-fn changed_files_are_taken_over_and_connections_stay() {
+fn changed_files_are_reloaded_and_connections_stay() {
     let pki = Pki::new();
     let server = pki.basalt(&[]);
     let mut client = pki.connect(server.port + 1, ALICE);
@@ -186,7 +186,7 @@ fn without_a_port_the_console_needs_a_client_certificate() {
 }
 
 #[test]
-fn connections_move_between_cores() {
+fn connections_move_between_shards() {
     let pki = Pki::new();
     for (driver, version) in DRIVERS.into_iter().zip(VERSIONS) {
         let server = pki.basalt(&["--io-driver", driver, "--enable-debug-command", "yes"]);

@@ -1,7 +1,7 @@
 //! Replicas and Sentinels over TLS.
 
 use super::*;
-use crate::common::sentinels::BOUND;
+use crate::common::sentinels::FAILOVER_TIMEOUT;
 use crate::common::{Rng, free_port, info_field, ok, wait_up_to};
 
 fn is_linked(replica: &mut Conn) -> bool {
@@ -76,7 +76,7 @@ fn a_group_without_plain_ports_fails_over() {
     let processes = [(); 3].map(|()| start(&lines, &["--sentinel"]));
     let mut sentinels = processes.each_ref().map(|sentinel| connect(sentinel.port));
     let field = |sentinel: &mut Conn, name| sentinel.cmd("SENTINEL MASTER group").get(name).unwrap().text();
-    wait_up_to(BOUND, "the Sentinels know the group", || {
+    wait_up_to(FAILOVER_TIMEOUT, "the Sentinels know the group", || {
         sentinels.iter_mut().all(|one| field(one, "num-other-sentinels") == "2" && field(one, "num-slaves") == "2")
     });
 
@@ -85,14 +85,14 @@ fn a_group_without_plain_ports_fails_over() {
         sentinel.ok("SENTINEL SET group down-after-milliseconds 1000");
     }
     let mut promoted = None;
-    wait_up_to(BOUND, "the Sentinels have switched to a replica", || {
+    wait_up_to(FAILOVER_TIMEOUT, "the Sentinels have switched to a replica", || {
         promoted =
             replicas.iter().find(|node| sentinels.iter_mut().all(|one| field(one, "port") == node.port.to_string()));
         promoted.is_some()
     });
     let mut client = connect(promoted.unwrap().port);
     assert_eq!(client.cmd("INCR n").int(), 2);
-    wait_up_to(BOUND, "the other replica follows", || client.cmd("WAIT 1 100").int() == 1);
+    wait_up_to(FAILOVER_TIMEOUT, "the other replica follows", || client.cmd("WAIT 1 100").int() == 1);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVer
 
 use super::*;
 use crate::common::server::exchange;
-use crate::common::{PATIENCE, info_number};
+use crate::common::{WAIT_TIMEOUT, info_number};
 
 /// A client whose records a test can change, and whose key need not be that of its certificate.
 fn raw_client(pki: &Pki, cert: &str, key: &str, version: &'static SupportedProtocolVersion) -> ClientConnection {
@@ -38,7 +38,7 @@ fn records(client: &mut ClientConnection) -> Vec<u8> {
 /// close.
 fn increment(server: &Server, mut client: ClientConnection, change: fn(&mut Vec<u8>)) {
     let mut stream = TcpStream::connect(("127.0.0.1", server.port + 1)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     if client.complete_io(&mut stream).is_ok() {
         client.writer().write_all(b"INCR n\r\nQUIT\r\n").unwrap();
         let mut wire = records(&mut client);
@@ -145,7 +145,7 @@ fn a_password_that_is_set_during_a_handshake_applies() {
     let server = pki.basalt(&[]);
     let mut admin = server.conn();
     let mut socket = TcpStream::connect(("127.0.0.1", server.port + 1)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let listed = format!("laddr=127.0.0.1:{} ", server.port + 1);
     wait_until("the client has arrived", || admin.cmd("CLIENT LIST").text().contains(&listed));
     admin.ok("CONFIG SET requirepass secret");

@@ -11,7 +11,7 @@ use crate::commands::{Error, Outcome};
 use crate::replication::Replication;
 use crate::replication::replica::stream::Stream;
 use crate::resp::{Args, Out, Proto, Writer};
-use crate::shard::fanout::written;
+use crate::shard::fanout::build_reply;
 use crate::shard::{Handover, ShardIo};
 use crate::slots::{SlotSet, Topology};
 
@@ -62,7 +62,7 @@ impl Replication {
         proto: Proto,
     ) -> Result<Out, Error> {
         self.drive_migrations(io);
-        written(proto, |out| {
+        build_reply(proto, |out| {
             let migrations = &mut self.migrations;
             match name {
                 "migration" => return self.redis_migration_command(io, args, out),

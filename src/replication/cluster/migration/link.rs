@@ -38,7 +38,7 @@ impl Link {
             from: config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(config.repl_timeout.into()),
             // Nothing is queued in the link itself. Data waits in `unsent`, which the task bounds.
-            unsent_bytes: usize::MAX,
+            max_unsent_bytes: usize::MAX,
             tls,
         };
         let mut link =

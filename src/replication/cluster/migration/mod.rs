@@ -221,7 +221,7 @@ impl Replication {
         }
         let cluster_is_down = !self.follow_topology() || self.migrations.topology.is_down;
         let now_ms = self.migrations.now_ms();
-        self.migrations.links.tend(io, Instant::now());
+        self.migrations.links.check_timeouts(io, Instant::now());
         for task in &mut self.migrations.tasks {
             task.job.timeouts = Timeouts::of(&self.config);
             task.job.handle(Input::Tick { cluster_is_down }, now_ms);
@@ -305,7 +305,7 @@ impl Replication {
         for interruption in interruptions {
             tasks.iter_mut().for_each(|task| task.job.handle(Input::Interrupted(&interruption), now_ms));
         }
-        if cluster.machine.is_failing_over() || self.ending.is_some() {
+        if cluster.machine.is_failing_over() || self.shutdown.is_some() {
             tasks.iter_mut().for_each(|task| task.job.handle(Input::SteppingDown, now_ms));
         }
     }

@@ -101,7 +101,7 @@ impl Replication {
         if *phase != task.job.phase() {
             // The job has failed, possibly because these waits never complete.
             *pieces -= task.waits.len();
-            task.waits.drain(..).for_each(|wait| self.wait_over(io, wait));
+            task.waits.drain(..).for_each(|wait| self.cancel_wait(io, wait));
         }
         let Some(file) = self.cluster.as_ref().map(|cluster| &cluster.file) else { return };
         let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.is_behind();
@@ -176,7 +176,7 @@ impl Replication {
         }
         let backlog = link.unsent.len();
         if let Some(wanted) = export.feed.produce(&mut link.unsent)? {
-            order(io, self.replica.applier.slots().core_of(wanted.slot()), MigrationOrder::Read { task: *id, wanted });
+            order(io, self.replica.applier.slots().shard_of(wanted.slot()), MigrationOrder::Read { task: *id, wanted });
         }
         export.repairs_since_ms = export.feed.needs_pause().then(|| export.repairs_since_ms.unwrap_or(now_ms));
         if export.repairs_since_ms.is_some_and(|since_ms| now_ms - since_ms > job.timeouts.pause_ms) {

@@ -9,7 +9,7 @@ use std::fs::File;
 
 use tracing::warn;
 
-use super::{Restore, give_up};
+use super::{Restore, exit_with_error};
 use crate::base::sys::MappedFile;
 use crate::commands::clipped;
 use crate::observe::stats::CallResult;
@@ -30,7 +30,7 @@ const USE_ITS_WRITER: &str = "Load it with the server that wrote it, and remove 
 impl Restore {
     /// Ends the process because RDB data cannot be loaded.
     pub(super) fn refuse_rdb(&self, error: &LoadError) -> ! {
-        let place = self.place();
+        let place = self.display_path();
         let converted = self.inspect(conversion);
         let what = match (error, converted) {
             (_, Some(conversion)) => format!("cannot be loaded: {conversion}. {ADVICE}"),
@@ -48,7 +48,7 @@ impl Restore {
                  to begin without its data."
             ),
         };
-        give_up(&format!("Fatal error loading the DB, check server logs. Exiting. {place} {what}"))
+        exit_with_error(&format!("Fatal error loading the DB, check server logs. Exiting. {place} {what}"))
     }
 
     /// Exits if the bytes `from..end` are malformed. Ending inside a command does not count as malformed.
@@ -72,13 +72,13 @@ impl Restore {
     }
 
     fn refuse_format(&self, at: u64, what: &str, advice: &str) -> ! {
-        let place = self.place();
-        give_up(&format!("Bad file format reading the append only file {place}: at byte {at}, {what}. {advice}"))
+        let place = self.display_path();
+        exit_with_error(&format!("Bad file format reading the append only file {place}: at byte {at}, {what}. {advice}"))
     }
 
     /// Ends the process because well-formed commands cannot be replayed.
     fn refuse_commands(&self, what: &str, advice: &str) -> ! {
-        give_up(&format!("The append only file {} cannot be loaded: {what}. {advice}", self.place()))
+        exit_with_error(&format!("The append only file {} cannot be loaded: {what}. {advice}", self.display_path()))
     }
 
     /// Calls `look` with the bytes of the file that is being read.
@@ -93,15 +93,15 @@ impl Replication {
     pub(super) fn on_incomplete_end(&mut self, whole: u64, end: u64) {
         let Some(restore) = &mut self.files.restore else { return };
         restore.refuse_malformed(whole, end);
-        let place = restore.place();
+        let place = restore.display_path();
         if !restore.parts.is_empty() {
-            give_up(&format!(
+            exit_with_error(&format!(
                 "{place} ends in the middle of a command, at byte {whole}, and is not the last part of the append-only \
                  file: what follows cannot be relied on. Restore it from a backup."
             ));
         }
         if !self.config.aof_load_truncated {
-            give_up(&format!(
+            exit_with_error(&format!(
                 "Unexpected end of file reading the append only file {place}: it ends in the middle of a command, at \
                  byte {whole}. You can: 1) Make a backup of your AOF file, then use 'basalt check-aof --fix' on its \
                  manifest. 2) Alternatively you can set the 'aof-load-truncated' configuration option to yes and \
@@ -130,7 +130,7 @@ impl Replication {
                 restore.refuse_malformed(at, restore.part.len);
                 restore.refuse_damaged(at, &error.to_string())
             }
-            FollowError::Unknown(command) | FollowError::Foreign(command) | FollowError::Failed { command, .. } => {
+            FollowError::Unknown(command) | FollowError::NotReplicated(command) | FollowError::Failed { command, .. } => {
                 let what = format!("at byte {at}, it has the command '{command}', which Basalt cannot replay");
                 let advice =
                     "Check 'rename-command', or rewrite the file with the server that wrote it (BGREWRITEAOF).";

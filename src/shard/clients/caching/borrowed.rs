@@ -9,7 +9,7 @@
 //! - After a change, the returned copy replaces the owner's readers. Without a change, the owner keeps its own.
 
 use super::Caching;
-use crate::keyspace::{Changes, What};
+use crate::keyspace::{Changes, ChangeKind};
 use crate::shard::key_changes::{Author, with_causes};
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::{Place, Reader};
@@ -83,7 +83,7 @@ impl Shard {
         if self.caching.borrowed.is_empty() && self.caching.prefixes.is_empty() {
             return;
         }
-        for (_, key, cause) in with_causes(notes).filter(|(change, ..)| change.what == What::Modified) {
+        for (_, key, cause) in with_causes(notes).filter(|(change, ..)| change.what == ChangeKind::Modified) {
             let readers = self.caching.borrowed.remove(key);
             self.invalidate_for(readers, key, author, Place::Last, cause);
         }

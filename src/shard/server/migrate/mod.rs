@@ -24,7 +24,7 @@ use crate::keyspace::EventClass;
 use crate::rdb::{self, Compression};
 use crate::resp::{Out, OwnedArgs};
 use crate::shard::Shard;
-use crate::shard::fanout::{Call, SHUTTING_DOWN, written};
+use crate::shard::fanout::{Call, SHUTTING_DOWN, build_reply};
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
 use crate::types::numbers::parse_u64;
 
@@ -43,7 +43,7 @@ pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     call.here(|shard, _| check(shard)).inspect_err(|_| call.unlock(lock))?;
     call.here(|shard, _| shard.migrate_pool.transfers += 1);
     let mut transfer = Transfer { call: &call, options, lease: None, restored: Vec::new(), refusal: None };
-    let sent = transfer.send_all(by_core(&call, keys)).await;
+    let sent = transfer.send_all(group_by_shard(&call, keys)).await;
     let Transfer { options, lease, restored, refusal, .. } = transfer;
     if let Some(lease) = lease {
         call.here(|shard, io| shard.migrate_pool.release(io, lease));
@@ -52,7 +52,7 @@ pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     call.here(|shard, _| shard.migrate_pool.transfers -= 1);
     call.unlock(lock);
     refusal.map_or(sent, Err).and(deleted)?;
-    written(call.proto, |out| {
+    build_reply(call.proto, |out| {
         out.simple(if restored.is_empty() { "NOKEY" } else { "OK" });
         Ok(())
     })
@@ -68,10 +68,10 @@ pub async fn await_transfers(call: &Call, until_ms: u64) {
 }
 
 /// Groups `keys` by the shard that owns them.
-fn by_core<'a>(call: &Call, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<Key>)> {
+fn group_by_shard<'a>(call: &Call, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<Key>)> {
     let slots = call.slots();
-    let mut owned = vec![Vec::new(); slots.cores()];
-    keys.for_each(|key| owned[slots.core_of_key(key)].push(key.to_vec()));
+    let mut owned = vec![Vec::new(); slots.shard_count()];
+    keys.for_each(|key| owned[slots.shard_of_key(key)].push(key.to_vec()));
     owned.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()).collect()
 }
 
@@ -184,7 +184,7 @@ async fn delete(call: &Call, keys: &[Key]) -> Outcome {
     }
     let (database, author) = (call.database, call.sender);
     let keys = keys.iter().map(Vec::as_slice);
-    for (core, keys) in by_core(call, keys.clone()) {
+    for (core, keys) in group_by_shard(call, keys.clone()) {
         let deleted = call.on(core, move |shard, io| {
             shard.delete_migrated(database, &keys);
             shard.process_key_changes(io, Some(author));

@@ -149,7 +149,7 @@ impl MigratePool {
             from: config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(config.tcp_keepalive.into()),
             // No limit is needed, as only one pipeline is in flight.
-            unsent_bytes: usize::MAX,
+            max_unsent_bytes: usize::MAX,
             tls: config.tls.clone().filter(|_| endpoint.uses_tls),
         };
         let socket = self.net.open(io, target);
@@ -218,9 +218,9 @@ impl MigratePool {
     }
 
     /// Closes links that have timed out or were cached for too long.
-    pub fn tend(&mut self, io: &mut ShardIo) {
+    pub fn close_timed_out_links(&mut self, io: &mut ShardIo) {
         let now = Instant::now();
-        self.net.tend(io, now);
+        self.net.check_timeouts(io, now);
         let mut overdue = Vec::new();
         for (socket, link) in &mut self.links {
             let limit = match &link.in_flight {
