@@ -1,7 +1,7 @@
-//! Basalt: a Redis-protocol cache node for Linux, one keyspace shard per core, on io_uring or epoll.
+//! Basalt: a Redis-protocol cache node for Linux, thread-per-core, on io_uring or epoll.
 //!
-//! Imports point downwards: `runtime`, `resp` and `types` know nothing of commands; `commands` know nothing of connections;
-//! `shard` brings them together; `node` starts it all.
+//! These modules exist for the `basalt` binary, its tests and its benchmarks. They are not a stable library interface.
+//! `src/README.md` describes the layers and where to find what.
 
 pub mod acl;
 pub mod admin;
@@ -10,6 +10,7 @@ pub mod base;
 pub mod cluster;
 pub mod commands;
 pub mod config;
+pub mod control;
 pub mod journal;
 pub mod keyspace;
 pub mod net;
@@ -18,7 +19,6 @@ pub mod observe;
 pub mod persistence;
 pub mod pubsub;
 pub mod rdb;
-pub mod replication;
 pub mod resp;
 pub mod runtime;
 pub mod script;
@@ -30,3 +30,10 @@ pub mod snapshot;
 pub mod tracking;
 pub mod transaction;
 pub mod types;
+
+/// Former paths of items that are in [`control`].
+#[deprecated(note = "use `basalt::control`")]
+pub mod replication {
+    pub use crate::control::cluster;
+    pub use crate::control::replication::{primary, replica};
+}

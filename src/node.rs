@@ -20,13 +20,16 @@ use crate::config::{Balance, Config, IoDriver};
 use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
-use crate::replication::cluster::{ClusterSide, MAX_BUS_LINKS};
-use crate::replication::files::{self as data, StartupFiles};
-use crate::replication::{self, Replication};
-use crate::runtime::{self, Cpus, DriverKind, Executors, Members, REPLICATION, Seat, executor_bytes, files};
+use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
+use crate::control::persistence::{self as data, StartupFiles};
+use crate::control;
+use crate::control::Replication;
+use crate::runtime;
+use crate::runtime::{Cpus, DriverKind, Executors, Members, REPLICATION, Seat, executor_bytes, file_limit};
 use crate::sentinel;
 use crate::sentinel::driver::Watcher;
-use crate::shard::growth::{self, PendingShards, Request};
+use crate::shard::rebalance::add_shards;
+use crate::shard::rebalance::add_shards::{PendingShards, Request};
 use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
 use crate::slots::SlotMap;
 use crate::types::quote::Quoted;
@@ -154,7 +157,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
                     return seat.serve(make, sentinel::driver::start);
                 }
                 let make = |io: &mut ShardIo| Replication::new(io, signals, shared, config, commands, found, cluster);
-                return seat.serve(make, replication::start);
+                return seat.serve(make, control::start);
             }
             let listeners = with_locked(&listeners, |listeners| std::mem::take(&mut listeners[id]));
             let make = |io: &mut ShardIo| {
@@ -248,7 +251,7 @@ impl Node {
         let serve = move |seat: Seat<'_, Message>| {
             let (id, slots) = (seat.id(), SlotMap::even_over(1, new.end));
             let make = |_: &mut ShardIo| Shard::new(id, slots, shared.clone(), config.clone(), commands.clone(), seed);
-            seat.serve_if(make, |core| with_locked(&waits[id - new.start], |wait| growth::join(core, wait)))
+            seat.serve_if(make, |core| with_locked(&waits[id - new.start], |wait| add_shards::join(core, wait)))
         };
         let (executors, mut shard_links) =
             self.executors.start_more(members, &placement, serve).map_err(|error| error.to_string())?;
@@ -271,8 +274,8 @@ fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<
             "{shards} shards would take {mib} MiB more than the {first} at the start, which is over 1/{GROWTH_MEMORY_DIVISOR} of {name}"
         ));
     }
-    files::check_limit(config.maxclients, new.end).map_err(|_| {
-        let wanted = u64::from(config.maxclients) + files::reserved(new.end);
+    file_limit::check_limit(config.maxclients, new.end).map_err(|_| {
+        let wanted = u64::from(config.maxclients) + file_limit::reserved(new.end);
         format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
     })?;
     listeners::check_shard_ports(config, new.clone())
@@ -343,12 +346,12 @@ fn placement(config: &Config, cpus: &[usize]) -> Cpus {
 /// Raises the open file limit to what `maxclients` needs. If that is not permitted, lowers `maxclients` to fit the
 /// limit.
 fn fit_file_limit(config: &mut Config, shards: usize) -> Result<(), String> {
-    let reserved = files::reserved(shards);
+    let reserved = file_limit::reserved(shards);
     let wanted = u64::from(config.maxclients) + reserved;
     // Few clusters need this many links, so `maxclients` is not lowered to make room for them.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
     let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILES };
-    let limit = files::raise_limit(wanted + for_bus + for_http);
+    let limit = file_limit::raise_limit(wanted + for_bus + for_http);
     if limit >= wanted {
         return Ok(());
     }

@@ -3,9 +3,9 @@
 //! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
 //! the tools except answering commands.
 
+pub mod sentinel_tools;
 pub mod client;
 mod console;
-mod group;
 mod healthcheck;
 pub mod http;
 mod metrics;
@@ -19,8 +19,8 @@ use std::process::ExitCode;
 pub fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let args: Vec<OsString> = args.into_iter().skip(1).collect();
     let (command, run): (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>) = match args.first()?.to_str()? {
-        "--join" => (group::join_command(), group::join),
-        "--hand-over" => (group::hand_over_command(), group::hand_over),
+        "--join" => (sentinel_tools::join_command(), sentinel_tools::join),
+        "--hand-over" => (sentinel_tools::hand_over_command(), sentinel_tools::hand_over),
         "--healthcheck" => (healthcheck::command(), healthcheck::run),
         "top" => (top::command(), top::run),
         _ => return None,

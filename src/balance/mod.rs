@@ -10,13 +10,13 @@
 //!
 //! Knows nothing of threads, connections or the clock: time and measurements are inputs.
 
-mod count;
+#[cfg(test)]
+mod simulated_machine;
+pub mod shard_count;
 mod curve;
 mod demand;
 mod heat;
 mod load;
-#[cfg(test)]
-mod machine;
 mod model;
 #[cfg(test)]
 mod simulator;
@@ -24,7 +24,7 @@ mod simulator;
 use std::ops::RangeInclusive;
 
 use crate::slots::SlotMap;
-use count::CountChooser;
+use shard_count::CountChooser;
 use heat::{Heat, MIN_SHARDS_TO_ISOLATE};
 pub use load::{LoadMetrics, Sample};
 use load::{Load, SETTLED_MS, Window};

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::machine::{Machine, State, Workload, log_uniform, uniform};
+use super::simulated_machine::{Machine, State, Workload, log_uniform, uniform};
 use super::*;
 use crate::slots::SLOTS;
 use crate::types::rng::Rng;

@@ -12,13 +12,13 @@
 //! - Each step is triggered by the event that enables it, not by polling.
 //! - Between Basalt nodes, the cost of a heartbeat without changes is independent of the number of nodes and slots.
 
+pub mod fresh_claims;
 mod bus;
 mod commands;
 mod election;
 mod failure;
 mod gossip;
 mod handover;
-mod imports;
 mod interface;
 mod limits;
 mod membership;
@@ -73,7 +73,7 @@ pub struct Cluster {
     current_epoch: u64,
     /// The slots that this node, or on a replica its primary, is migrating or importing key by key.
     open_slots: OpenSlots,
-    fresh_imports: Vec<imports::FreshImport>,
+    fresh_imports: Vec<fresh_claims::FreshImport>,
     /// Events that abort migrations and have not been taken by the driver. At most two per node.
     interruptions: BTreeSet<Interruption>,
     /// The blacklist: nodes that gossip must not add again, each with its expiry time.

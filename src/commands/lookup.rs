@@ -10,7 +10,7 @@
 //! `rename-command` only changes the name under which a command is found. Its id and full name stay the same.
 
 use super::error::{ERROR_TEXT_BYTES, c_string, clipped};
-use super::secrets::RedactedArgs;
+use super::redaction::RedactedArgs;
 use super::{Acl, Command, Error, Flags, Group, table};
 use crate::resp::Args;
 

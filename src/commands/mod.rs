@@ -7,12 +7,14 @@
 //!
 //! Knows keys, values and replies, but never connections, sockets or other shards.
 
+pub mod random_repeats;
+pub mod redaction;
+#[cfg(test)]
+mod recorded_replies;
 pub mod bitmap;
 pub mod blocking;
 pub mod clients;
 mod error;
-#[cfg(test)]
-mod expectations;
 mod field_options;
 pub mod generic;
 pub mod geo;
@@ -25,11 +27,9 @@ pub mod list;
 pub mod lookup;
 pub mod options;
 pub mod propagation;
-mod repeated;
 pub mod replication;
 pub mod scan_options;
 pub mod scratch;
-pub mod secrets;
 pub mod set;
 pub mod sort;
 mod spec;

@@ -15,6 +15,7 @@
 //!
 //! Knows nothing about connections, commands or executors. The code that receives a `Config` applies its settings.
 
+pub mod proc_title;
 mod absent;
 pub mod cli;
 mod directives;
@@ -28,7 +29,6 @@ mod paths;
 mod replace;
 mod rewrite;
 pub mod table;
-pub mod template;
 #[cfg(test)]
 mod tests;
 pub mod text;

@@ -13,7 +13,7 @@ use std::path::Path;
 use super::events::KeyspaceEvents;
 use super::fields::{OutputLimit, OutputLimits, Secret};
 use super::names::Name;
-use super::template;
+use super::proc_title;
 use crate::types::byte_text::{decode, decode_os, encode};
 use crate::types::numbers::{parse_i64, parse_memory};
 use crate::types::quote::{quote, quote_if_needed};
@@ -122,7 +122,7 @@ impl Kind {
             Kind::FileName if word.contains('/') => Err("dbfilename can't be a path, just a filename".into()),
             Kind::FileName => Ok(Setting::Text(word.to_owned())),
             Kind::Directory => read_directory(word, current),
-            Kind::TitleTemplate if word.is_empty() || !template::is_valid(word) => {
+            Kind::TitleTemplate if word.is_empty() || !proc_title::is_valid(word) => {
                 Err("template format is invalid or contains unknown variables".into())
             }
             Kind::TitleTemplate => Ok(Setting::Text(word.to_owned())),
@@ -211,7 +211,7 @@ impl Kind {
             Kind::IpAddress => "an IP address; empty for none".to_owned(),
             Kind::FileName => "a file name without a path".to_owned(),
             Kind::Directory => "an existing directory".to_owned(),
-            Kind::TitleTemplate => format!("text with the variables {}", template::VARIABLES.map(braced).join(", ")),
+            Kind::TitleTemplate => format!("text with the variables {}", proc_title::VARIABLES.map(braced).join(", ")),
             Kind::Secret => "a password; empty for none".to_owned(),
             Kind::Addresses => {
                 format!("up to {MAX_BIND_ADDRESSES} addresses; * and ::* stand for all, a leading - makes one optional")

@@ -10,8 +10,6 @@
 
 mod connection;
 mod links;
-#[cfg(test)]
-mod links_tests;
 mod listen;
 pub mod resolver;
 pub mod tls;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::commands::Error;
-use crate::commands::secrets::RedactedArgs;
+use crate::commands::redaction::RedactedArgs;
 use crate::resp::Writer;
 use crate::types::numbers::parse_i64;
 

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use crate::commands::Flags;
-use crate::commands::secrets::RedactedArgs;
+use crate::commands::redaction::RedactedArgs;
 use crate::types::quote::Quoted;
 
 /// Where a monitored command came from.

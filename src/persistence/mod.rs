@@ -21,14 +21,14 @@
 //! BGSAVE (`mod.rs`, `saving.rs`), turning the append-only file on and off (`aof.rs`), and loading at start-up
 //! (`restore.rs`).
 
+#[cfg(test)]
+pub mod simulated_disk;
 pub mod annotations;
 pub mod aof_threads;
 pub mod aof_writer;
 pub mod append_only;
 pub mod check;
 mod error;
-#[cfg(test)]
-pub mod forgetful;
 pub mod leftovers;
 pub mod lock;
 pub mod manifest;

@@ -13,19 +13,17 @@
 //! This is the only folder that uses glommio or io_uring. It knows nothing of commands, keys or protocols, except that
 //! output arrives as [`crate::resp::Out`].
 
+pub mod file_limit;
+pub mod time_slice;
 mod activity;
 mod descriptor;
-pub mod files;
 mod io;
-#[cfg(test)]
-mod io_tests;
 pub mod limits;
 mod mailbox;
 mod reactor;
 mod receive_buffers;
 mod ring;
 mod signal;
-pub mod slice;
 mod socket;
 mod start;
 pub mod task;
@@ -33,8 +31,6 @@ pub mod task;
 pub mod testing;
 mod threads;
 mod transport;
-#[cfg(test)]
-mod transport_tests;
 mod worker;
 
 pub use descriptor::unread_bytes;

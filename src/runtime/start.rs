@@ -15,7 +15,7 @@ use super::reactor::{self, Core, Service};
 use super::ring::{Ring, Size};
 use super::task::Tasks;
 use super::threads::{self, SpawnError, Thread};
-use super::{ExecutorId, REPLICATION, slice};
+use super::{ExecutorId, REPLICATION, time_slice};
 use crate::base::{clock, huge_pages};
 
 /// Why the executors could not be started, and what to do about it.
@@ -323,7 +323,7 @@ fn serve<M: Send + 'static>(
     go: mpsc::Receiver<()>,
     all_made: &Barrier,
 ) -> io::Result<()> {
-    if let Err(error) = slice::set(slice::Work::Serving) {
+    if let Err(error) = time_slice::set(time_slice::Work::Serving) {
         // A sandbox may forbid this call. It only shortens waits, so the failure is harmless.
         tracing::debug!("sched_setattr for an executor: {error}");
     }

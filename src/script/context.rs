@@ -11,7 +11,7 @@ use corosensei::Yielder;
 
 use super::heap::Heap;
 use super::lua::*;
-use super::register::Registered;
+use super::register_function::Registered;
 use super::vm::{Reference, Vm};
 use crate::resp::{Out, Proto, Span};
 

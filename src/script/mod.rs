@@ -35,7 +35,7 @@ mod long_brackets;
 #[allow(unsafe_op_in_unsafe_fn)]
 mod lua;
 #[allow(unsafe_op_in_unsafe_fn)]
-mod register;
+mod register_function;
 mod registry;
 mod run;
 #[allow(unsafe_op_in_unsafe_fn)]
@@ -44,7 +44,7 @@ mod shebang;
 #[allow(unsafe_op_in_unsafe_fn)]
 mod stdlib;
 #[allow(unsafe_op_in_unsafe_fn)]
-mod strings;
+mod string_table;
 #[cfg(test)]
 mod tests;
 mod vm;

@@ -9,7 +9,7 @@
 
 use super::context::Kind;
 use super::lua::*;
-use super::{api, libs, register, stdlib};
+use super::{api, libs, register_function, stdlib};
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 /// The names from Lua's base library that scripts may use.
@@ -53,7 +53,7 @@ pub unsafe fn open(l: State) {
     for name in [c"redis", c"server"] {
         api::push_table(l, Kind::Library);
         push_bytes(l, name.to_bytes());
-        lua_pushcclosure(l, register::register_function, 1);
+        lua_pushcclosure(l, register_function::register_function, 1);
         lua_setfield(l, -2, c"register_function".as_ptr());
         refuse_unknown_names(l);
         make_proxy(l);

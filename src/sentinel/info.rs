@@ -2,7 +2,7 @@
 
 use super::address::{Address, is_host};
 use super::history::History;
-use super::news::MAX_REPLICAS;
+use super::replies::MAX_REPLICAS;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {

@@ -11,6 +11,9 @@
 //!
 //! Behaviour, names and texts match the Sentinels of Redis 7.2 and Valkey 9, which can be in the same quorum.
 
+pub mod runtime_config;
+pub mod monitor;
+pub mod replies;
 pub mod address;
 mod commands;
 pub mod directives;
@@ -22,17 +25,14 @@ mod history;
 mod info;
 mod instance;
 pub mod link;
-mod news;
 mod periods;
 mod planned;
 mod restart;
 pub mod scripts;
 mod selection;
-mod set;
 #[cfg(test)]
 mod simulator;
 mod store;
-mod tend;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -50,7 +50,7 @@ use address::{Address, Names};
 use group::{Group, Settings};
 use instance::{Instance, Kind};
 use link::{Pending, Line, Link, LinkId, Owner};
-use news::Change;
+use replies::Change;
 use periods::Periods;
 use scripts::Scripts;
 

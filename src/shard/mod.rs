@@ -13,34 +13,20 @@
 //! Knows the command table, the keyspace and the runtime's interface, but never another shard's data. Commands that
 //! query several shards go through [`fanout`].
 
-mod access;
-mod balancing;
-mod call;
+pub mod mesh;
+pub mod pipeline;
+pub mod rebalance;
+pub mod push;
 mod clients;
 pub mod cluster;
-mod configuration;
 mod data;
-mod dispatch;
-mod fairness;
-pub mod fanout;
-mod gates;
-pub mod growth;
-pub mod held_back;
-mod key_changes;
 pub mod limits;
-mod lookahead;
-mod message;
-mod metrics;
-mod processors;
-pub mod refusals;
-mod remote;
 mod replication;
 mod scripts;
 mod server;
 mod shared;
 #[cfg(test)]
 pub(crate) mod simulator;
-pub mod slot_moves;
 mod transactions;
 mod watchdog;
 
@@ -50,13 +36,13 @@ use std::sync::Arc;
 
 use slab::Slab;
 
-pub use call::Route;
+pub use pipeline::call::Route;
 pub use clients::in_process::{InProcess, OpenNode};
 pub use clients::listeners;
 pub use clients::pauses::{Hold, Pause};
 pub use cluster::migration;
 pub use data::{loading, snapshot};
-pub use message::{Arrival, Handover, Message, Notice};
+pub use mesh::message::{Arrival, Handover, Message, Notice};
 pub use replication::{barrier, control, orders, replay, role};
 pub use shared::Shared;
 
@@ -79,48 +65,48 @@ pub struct Shard {
     commands: Arc<Commands>,
     /// This shard's copy of the map from slots to shards.
     slots: SlotMap,
-    gates: gates::Gates,
+    gates: pipeline::admission::Gates,
     now_ms: u64,
     stop: bool,
 
     // Components
-    dispatch: dispatch::Dispatch,
+    dispatch: pipeline::dispatch::Dispatch,
     data: data::Data,
     transactions: transactions::Transactions,
     scripts: scripts::Scripts,
     clients: ClientTable,
-    fairness: fairness::Fairness,
-    access: access::Access,
-    moves: clients::moves::Moves,
+    fairness: pipeline::fairness::Fairness,
+    access: pipeline::admission::acl::Access,
+    moves: rebalance::client_moves::Moves,
     pauses: clients::pauses::Pauses,
-    pubsub: clients::publish::PubSub,
-    caching: clients::caching::Caching,
-    monitors: server::Monitors,
+    pubsub: push::pubsub::PubSub,
+    caching: push::tracking::Caching,
+    monitors: push::monitor::Monitors,
     migrate_pool: server::MigratePool,
     replication: replication::Replication,
     cluster: cluster::ClusterPart,
-    metrics: metrics::Metrics,
+    metrics: pipeline::metrics::Metrics,
 
     // Work in progress with other shards
-    batches: remote::Batches,
+    batches: mesh::batches::Batches,
     /// Tasks waiting for a [`Message::Answer`].
     questions: Slab<task::Sender<Box<dyn Any + Send>>>,
-    slot_moves: slot_moves::SlotMoves,
-    balancing: balancing::Balancing,
+    slot_moves: rebalance::slot_moves::SlotMoves,
+    balancing: rebalance::balancing::Balancing,
     /// Shards waiting to join the node. Used only on the first shard.
-    pending_shards: Option<growth::PendingShards>,
+    pending_shards: Option<rebalance::add_shards::PendingShards>,
     /// Serialises configuration changes. Used only on the first shard.
-    config_lock: configuration::ConfigLock,
+    config_lock: server::reconfigure::ConfigLock,
 }
 
 /// Starts a shard's background tasks once it is installed on its executor.
 pub fn start(core: &Rc<Core<Shard>>) {
     attach_executor(core);
-    data::upkeep::start(core);
+    data::background::start(core);
     if core.with(|shard, _| shard.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
         if core.with(|shard, _| shard.shards()) > 1 {
-            balancing::start(core);
+            rebalance::balancing::start(core);
         }
     }
 }
@@ -163,7 +149,7 @@ impl Service for Shard {
 }
 
 impl Shard {
-    /// Creates a shard. It starts serving after [`Shard::set_initial_role`], or once it has [joined](growth::join) a
+    /// Creates a shard. It starts serving after [`Shard::set_initial_role`], or once it has [joined](rebalance::add_shards::join) a
     /// running node.
     pub fn new(
         id: ExecutorId,
@@ -179,22 +165,22 @@ impl Shard {
             gates: Default::default(),
             now_ms: clock::unix_ms(),
             stop: false,
-            dispatch: dispatch::Dispatch::new(&commands, &config),
+            dispatch: pipeline::dispatch::Dispatch::new(&commands, &config),
             data: data::Data::new(slots.range_of(id), &config, seed),
             transactions: Default::default(),
             scripts: scripts::Scripts::new(shared.scripts.clone(), &config),
             clients: Default::default(),
-            access: access::Access::new(&config),
+            access: pipeline::admission::acl::Access::new(&config),
             fairness: Default::default(),
             moves: Default::default(),
             pauses: Default::default(),
-            pubsub: clients::publish::PubSub::new(id),
-            caching: clients::caching::Caching::new(seed),
+            pubsub: push::pubsub::PubSub::new(id),
+            caching: push::tracking::Caching::new(seed),
             migrate_pool: Default::default(),
             monitors: Default::default(),
             replication: Default::default(),
             cluster: Default::default(),
-            metrics: metrics::Metrics::new(&shared, &config, commands.count()),
+            metrics: pipeline::metrics::Metrics::new(&shared, &config, commands.count()),
             batches: Default::default(),
             questions: Slab::new(),
             slot_moves: Default::default(),

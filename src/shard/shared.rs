@@ -7,9 +7,9 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::InProcess;
-use super::clients::moves::Transit;
-use super::growth::Request;
-use super::processors::Processors;
+use super::rebalance::client_moves::Transit;
+use super::rebalance::add_shards::Request;
+use super::rebalance::cpu_gauge::Processors;
 use super::scripts::LongScripts;
 use crate::base::clock;
 use crate::base::random::random_hex;

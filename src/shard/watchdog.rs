@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::Shard;
 use super::control::Control;
-use super::fanout::{ask_control, on_all};
+use super::mesh::tasks::{ask_control, on_all};
 use crate::observe::daemon::Supervisor;
 use crate::runtime::Core;
 

@@ -6,7 +6,7 @@ use basalt::journal::log;
 use basalt::keyspace::BACKLOG_BYTES;
 use basalt::observe::hotkeys;
 use basalt::persistence::aof_writer;
-use basalt::replication::replica::{apply, load};
+use basalt::control::replication::replica::{apply, load};
 use basalt::resp::parser;
 use basalt::runtime::limits as runtime;
 use basalt::shard::limits as shard;
@@ -53,7 +53,7 @@ pub fn of_a_node() -> String {
         ),
         (
             "links of the cluster bus",
-            basalt::replication::cluster::MAX_BUS_LINKS.to_string(),
+            basalt::control::cluster::MAX_BUS_LINKS.to_string(),
             effect("Further incoming ones are closed."),
         ),
         (

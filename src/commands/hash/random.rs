@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::{Ctx, Error, HeldHash, Outcome, Value, live, live_len, write_value};
 use crate::commands::options::int;
-use crate::commands::repeated::write_repeated;
+use crate::commands::random_repeats::write_repeated;
 use crate::keyspace::{Rng, CollectionRef};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::hash::{Hash, compact};

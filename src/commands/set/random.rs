@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::expiry::change_expiries;
 use super::{Ctx, Error, Outcome, event, expire_and_read, found, put, remove, write_member};
 use crate::commands::options::int;
-use crate::commands::repeated::write_repeated;
+use crate::commands::random_repeats::write_repeated;
 use crate::commands::scratch::with_scratch;
 use crate::keyspace::{Rng, CollectionMut};
 use crate::resp::{Args, Writer};

@@ -14,23 +14,23 @@
 //! - `collect`: temporary member lists, and storing them as a sorted set
 //! - `walk`: ZRANDMEMBER and ZSCAN
 
+pub mod member_list;
+pub mod random_scan;
 mod add;
 mod bounds;
-mod collect;
 mod combine;
 mod pop;
 mod range;
 mod remove;
-mod walk;
 
 pub(super) use add::{Conditions, Pairs, add};
 pub use add::{zadd, zincrby};
-pub(super) use collect::{MemberList, store};
+pub(super) use member_list::{MemberList, store};
 pub use combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
 pub use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
 pub use range::{zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore};
 pub use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
-pub use walk::{zrandmember, zscan};
+pub use random_scan::{zrandmember, zscan};
 
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::{EventClass, CollectionRef, KeyView, WrongType};

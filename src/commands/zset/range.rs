@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::collect::{MemberList, store};
+use super::member_list::{MemberList, store};
 use super::{ReplyShape, bounds, lookup};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};

@@ -4,7 +4,7 @@ use std::alloc::Layout;
 
 use bytes::{Bytes, BytesMut};
 
-use super::form::Encoding;
+use super::encoding::Encoding;
 use crate::types::Object;
 
 const HEADER_BYTES: usize = 8;

@@ -5,7 +5,7 @@ use std::ptr::{self, NonNull};
 
 use bytes::{Bytes, BytesMut};
 
-use super::form::Encoding;
+use super::encoding::Encoding;
 use super::layout::layout;
 use super::{ADDRESS, Entry, tag_pointer};
 use crate::base::memory::{DefragStats, is_sparse};

@@ -4,7 +4,7 @@
 //! `BASALT_FILE_HISTORIES` (3000) is the number of histories; `BASALT_TEST_SEED` repeats one.
 
 use super::*;
-use crate::persistence::forgetful::SimulatedDisk;
+use crate::persistence::simulated_disk::SimulatedDisk;
 use crate::types::rng::Rng;
 
 const FOLDER: &str = "appendonlydir";

@@ -17,11 +17,12 @@ use crate::resp::Args;
 use crate::session::Routing;
 use crate::session::batch::{Batch, Origin};
 use crate::session::client::{Client, PauseReason};
-use crate::shard::call::Call;
-use crate::shard::dispatch::Step;
-use crate::shard::lookahead::Known;
+use crate::shard::pipeline::call::Call;
+use crate::shard::pipeline::dispatch::Step;
+use crate::shard::pipeline::lookahead::Known;
 use crate::shard::role::Role;
-use crate::shard::{Shard, ShardIo, fanout};
+use crate::shard::{Shard, ShardIo};
+use crate::shard::mesh::tasks;
 use crate::slots::{SlotSet, slot_of};
 use crate::transaction::checkout::for_each_claim;
 
@@ -315,7 +316,7 @@ impl Shard {
     }
 }
 
-impl fanout::Call {
+impl tasks::Call {
     /// Returns a redirection if one applies, and otherwise `refusal`. A node that has just become a replica thus
     /// answers MOVED, not READONLY.
     pub fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {

@@ -17,7 +17,7 @@ use crate::runtime::{Core, REPLICATION};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::shard::control::Control;
-use crate::shard::fanout::{Answer, Call, SHUTTING_DOWN, ask_control};
+use crate::shard::mesh::tasks::{Answer, Call, SHUTTING_DOWN, ask_control};
 use crate::shard::role::Role;
 use crate::shard::{Hold, Shard, ShardIo};
 use crate::slots::SlotSet;

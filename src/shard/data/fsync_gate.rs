@@ -14,7 +14,7 @@ use crate::commands::keys;
 use crate::resp::{Args, Out};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
-use crate::shard::call::{Call, Route};
+use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::{Shard, Shared};
 use crate::slots;
 use crate::transaction::locks::{Claims, Mode};

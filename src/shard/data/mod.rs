@@ -4,19 +4,20 @@
 //! - A command touches only this shard's keys and the keys checked out for it.
 //! - A command's changes are in the log when it returns.
 
+pub mod key_changes;
+pub mod background;
 pub mod eviction;
 pub mod fsync_gate;
 pub mod loading;
 pub mod own_expiries;
 pub mod snapshot;
-pub mod upkeep;
 mod write_log;
 
 use std::ops::Range;
 
 use tracing::error;
 
-use super::call::{Call, Route};
+use super::pipeline::call::{Call, Route};
 use super::limits::MAX_STRING_BYTES;
 use super::migration::Importing;
 use crate::commands::blocking::Blocking;
@@ -61,7 +62,7 @@ pub struct Data {
     load: Option<Box<loading::Load>>,
     pub own_expiries: own_expiries::OwnExpiries,
     pub eviction: eviction::Eviction,
-    pub upkeep: upkeep::Upkeep,
+    pub upkeep: background::Upkeep,
 }
 
 impl Data {

@@ -8,7 +8,7 @@ use crate::commands::propagation::Propagated;
 use crate::journal::log::LogBlock;
 use crate::resp::Args;
 use crate::runtime::REPLICATION;
-use crate::shard::fanout::Call;
+use crate::shard::mesh::tasks::Call;
 use crate::shard::{Message, Shard, ShardIo};
 
 impl Data {

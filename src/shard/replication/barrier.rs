@@ -11,7 +11,7 @@ use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::{Core, SocketId};
 use crate::shard::control::Control;
-use crate::shard::fanout::on_all;
+use crate::shard::mesh::tasks::on_all;
 use crate::shard::limits::BUSY_RETRY;
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;

@@ -14,8 +14,8 @@ use crate::observe::replication::Status;
 use crate::resp::{Out, OwnedArgs, Proto};
 use crate::runtime::Links;
 use crate::shard::Message;
-use crate::shard::fanout::Answer;
-use crate::shard::slot_moves::Obstacle;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::rebalance::slot_moves::Obstacle;
 use crate::slots::{SlotMap, SlotSet};
 use crate::transaction::waiters::Waiter;
 

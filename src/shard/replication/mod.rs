@@ -1,12 +1,11 @@
 //! A shard's side of replication and persistence: the node's role, messages to and from the control executor, and the
-//! barrier across all shards. Links, PSYNC and files are in `crate::replication`.
+//! barrier across all shards. Links, PSYNC and files are in `crate::control`.
 
 mod apply;
 pub mod barrier;
 pub mod control;
 mod late_reads;
 pub mod orders;
-mod redirect;
 pub mod replay;
 pub mod role;
 pub mod role_change;

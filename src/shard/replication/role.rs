@@ -6,7 +6,8 @@
 use crate::config::{Config, PrimaryAddress};
 use crate::keyspace::ExpiryMode;
 use crate::observe::logging;
-use crate::runtime::slice::{self, Work};
+use crate::runtime::time_slice;
+use crate::runtime::time_slice::Work;
 use crate::shard::data::own_expiries::OwnExpiries;
 use crate::shard::{Shard, ShardIo};
 
@@ -98,7 +99,7 @@ impl Shard {
         self.set_gates();
         // While loading, give way to other processes on this CPU, which may include the primary.
         let work = if loading == Loading::Blocking { Work::Background } else { Work::Serving };
-        if let Err(error) = slice::set(work) {
+        if let Err(error) = time_slice::set(work) {
             tracing::debug!("sched_setattr: {error}");
         }
     }

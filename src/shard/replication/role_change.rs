@@ -10,8 +10,9 @@ use crate::config::PrimaryAddress;
 use crate::runtime::{Core, SocketId};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, ask_control};
-use crate::shard::{Shard, ShardIo, configuration};
+use crate::shard::mesh::tasks::{Call, ask_control};
+use crate::shard::{Shard, ShardIo};
+use crate::shard::server::reconfigure;
 
 const WITH_KEYS: Error =
     Error::text("ERR the role of the node cannot change in a transaction that also has commands over keys");
@@ -38,7 +39,7 @@ pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>)
     done.await;
     core.with(|shard, io| shard.end_transaction(io, lock));
     // Done after unlocking, so that keys do not stay locked while this waits for another configuration change.
-    configuration::set_primary(core, primary).await;
+    reconfigure::set_primary(core, primary).await;
     ask_control(core, Control::EndRoleChange).await;
     true
 }

@@ -10,7 +10,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
-use crate::shard::fanout::{Call, build_reply};
+use crate::shard::mesh::tasks::{Call, build_reply};
 use crate::shard::limits::SCRIPT_KILLABLE_AFTER;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Shard, ShardIo};

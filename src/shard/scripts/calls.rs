@@ -22,9 +22,10 @@ use crate::session::Session;
 use crate::session::batch::Origin;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
-use crate::shard::call::{Call, DataHandler};
+use crate::shard::pipeline::call::{Call, DataHandler};
 use crate::shard::limits::SCRIPT_SLICE;
-use crate::shard::{Shard, ShardIo, fanout, server};
+use crate::shard::{Shard, ShardIo, server};
+use crate::shard::mesh::tasks;
 use crate::tracking::Reader;
 
 const UNKNOWN: Error = Error::text("ERR Unknown Redis command called from script");
@@ -351,7 +352,7 @@ fn answers_at_once(server: Server) -> bool {
 pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, attempt: &mut Attempt, id: CommandId) {
     let (mut call, footprint) = (attempt.run.call(), &mut attempt.footprint);
     let origin = Origin { database: footprint.database as u16, proto: call.proto, ..invocation.origin };
-    let task = Rc::new(fanout::Call::of_script(core.clone(), &call.args, invocation.client_shard, origin, footprint.now_ms));
+    let task = Rc::new(tasks::Call::of_script(core.clone(), &call.args, invocation.client_shard, origin, footprint.now_ms));
     let started = clock::ticks();
     let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(NOT_ALLOWED));
     if call.replicates

@@ -16,7 +16,7 @@ use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoCost};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
-use crate::shard::call::Call;
+use crate::shard::pipeline::call::Call;
 use crate::shard::cluster::ScriptSlots;
 use crate::shard::limits::{SCRIPT_FETCHES, SCRIPT_KEYS, SCRIPT_UNTOLD_BYTES};
 use crate::shard::{Route, Shard, ShardIo};

@@ -19,9 +19,10 @@ use crate::commands::{Acl, Error, Outcome, clipped};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::client::Client;
 use crate::shard::Shard;
-use crate::shard::clients::moves::hold_moves;
-use crate::shard::configuration::{self, with_config_lock};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, on_all};
+use crate::shard::rebalance::client_moves::hold_moves;
+use crate::shard::server::reconfigure;
+use crate::shard::server::reconfigure::with_config_lock;
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all};
 
 const DEFAULT_LOG_ENTRIES: i64 = 10;
 const DEFAULT_GENERATED_BITS: i64 = 256;
@@ -108,8 +109,8 @@ async fn change(call: &Call, plan: fn(&Shard, &Args<'_>) -> Result<Change, Error
         let _hold = hold_moves(&core).await;
         on_all(&core, move |shard, io| shard.change_users(io, &change, Some(asking))).await;
         // A Sentinel rewrites its own file from the control executor's copy of the configuration.
-        if let Some(config) = core.with(|shard, _| shard.is_sentinel().then(|| configuration::with_users(shard))) {
-            configuration::broadcast_config(&core, config).await;
+        if let Some(config) = core.with(|shard, _| shard.is_sentinel().then(|| reconfigure::with_users(shard))) {
+            reconfigure::broadcast_config(&core, config).await;
         }
         Ok::<_, Error>(removed)
     });

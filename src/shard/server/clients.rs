@@ -16,7 +16,7 @@ use crate::observe::replication::{LinkState, LinkStatus, ReplicaStatus};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, ask_control, build_reply};
+use crate::shard::mesh::tasks::{Call, ask_control, build_reply};
 use crate::shard::scripts::admin::await_writing_scripts;
 use crate::shard::{Pause, Shard, ShardIo};
 use crate::tracking::Mode;

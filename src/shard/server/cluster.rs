@@ -17,7 +17,7 @@ use crate::session::Routing;
 use crate::shard::Shard;
 use crate::shard::cluster::{NOT_ENABLED, await_removal, drop_slots, flush_slot};
 use crate::shard::control::{ClusterCommand, ClusterControl, Control};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::role::Role;
 use crate::slots::{self, SLOTS, SlotSet};
 use crate::transaction::locks::{Claims, Mode};

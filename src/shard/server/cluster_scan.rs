@@ -20,7 +20,7 @@ use crate::commands::options::slot;
 use crate::keyspace::{cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out};
 use crate::shard::Shard;
-use crate::shard::fanout::Call;
+use crate::shard::mesh::tasks::Call;
 use crate::slots::{SLOTS, slot_of, slot_of_pattern};
 use crate::types::numbers::parse_u64;
 

@@ -11,8 +11,9 @@ use crate::config::{self, Config, Origin};
 use crate::resp::Out;
 use crate::session::client::Client;
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, ask_control, build_reply};
-use crate::shard::{Shard, configuration};
+use crate::shard::mesh::tasks::{Call, ask_control, build_reply};
+use crate::shard::Shard;
+use crate::shard::server::reconfigure;
 
 pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
@@ -32,7 +33,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         }
         "set" => set(&call).await?,
         "rewrite" => {
-            configuration::rewrite(&call.core).await.map_err(Error::with)?;
+            reconfigure::rewrite(&call.core).await.map_err(Error::with)?;
             info!("CONFIG REWRITE executed with success.");
         }
         "resetstat" => {
@@ -64,7 +65,7 @@ async fn set(call: &Call) -> Result<(), Error> {
     }
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
     let origin = call.here(|shard, _| shard.origin_of(call.client_id));
-    configuration::set(&call.core, pairs, origin).await.map_err(Error::with)?;
+    reconfigure::set(&call.core, pairs, origin).await.map_err(Error::with)?;
     if names("dir") { sync_log(call).await } else { Ok(()) }
 }
 

@@ -21,7 +21,7 @@ use crate::pubsub::Kind;
 use crate::resp::Out;
 use crate::runtime::DriverKind;
 use crate::session::client::{Connection, PauseReason};
-use crate::shard::fanout::{Call, build_reply};
+use crate::shard::mesh::tasks::{Call, build_reply};
 use crate::shard::{Shard, ShardIo};
 
 /// The statistics that one shard reports.

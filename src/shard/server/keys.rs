@@ -12,7 +12,7 @@ use crate::commands::options::int;
 use crate::keyspace::{Kind, ScannedKey, Next, cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::{Shard, ShardIo};
 use crate::slots::SLOTS;
 use crate::transaction::locks::{Claims, Mode};

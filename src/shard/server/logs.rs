@@ -10,7 +10,7 @@ use crate::observe::latency::{self, LatencyMonitor};
 use crate::observe::latency_report::{self, DoctorInput};
 use crate::observe::stats::{CommandStats, ShardStats};
 use crate::resp::Out;
-use crate::shard::fanout::{Call, build_reply};
+use crate::shard::mesh::tasks::{Call, build_reply};
 
 pub async fn slowlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();

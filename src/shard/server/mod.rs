@@ -3,6 +3,7 @@
 //! A command that touches only the client or this shard replies at once. One that involves several shards runs as a
 //! coordinator task (`fanout`).
 
+pub mod reconfigure;
 mod acl;
 mod clients;
 mod cluster;
@@ -14,7 +15,6 @@ mod info;
 mod keys;
 mod logs;
 mod migrate;
-mod monitor;
 mod pubsub;
 mod replication;
 mod saving;
@@ -28,7 +28,6 @@ mod tracking;
 pub(super) use pubsub::is_for_subscribers;
 
 pub(super) use migrate::MigratePool;
-pub(super) use monitor::Monitors;
 pub(super) use session::write_time;
 
 use std::rc::Rc;
@@ -46,7 +45,7 @@ use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
-use crate::shard::fanout::Call;
+use crate::shard::mesh::tasks::Call;
 
 impl Shard {
     pub(super) fn execute_server(

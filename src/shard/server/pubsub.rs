@@ -17,7 +17,7 @@ use crate::pubsub::{Change, Counts, Kind, Registry};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
-use crate::shard::fanout::{Call, build_reply};
+use crate::shard::mesh::tasks::{Call, build_reply};
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::types::glob::{self, Case};
 

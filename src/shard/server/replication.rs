@@ -14,7 +14,7 @@ use crate::observe::replication::{Failover, LinkState, LinkStatus, ReplicaState,
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::control::{Control, Durability, WaitFor};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::NO_FILE;
 use crate::shard::{Shard, ShardIo};

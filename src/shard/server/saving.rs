@@ -5,7 +5,7 @@ use std::rc::Rc;
 use crate::commands::Error;
 use crate::resp::Out;
 use crate::shard::control::{Control, SaveOrder};
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 
 /// Runs SAVE. Unlike in Redis, other clients are served meanwhile.
 pub async fn save(call: Rc<Call>) -> Result<Out, Error> {

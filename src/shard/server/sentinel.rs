@@ -6,7 +6,7 @@ use crate::commands::Error;
 use crate::resp::{Out, OwnedArgs};
 use crate::shard::Shard;
 use crate::shard::control::Control;
-use crate::shard::fanout::{Call, SHUTTING_DOWN, ask_control};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control};
 
 impl Shard {
     /// Whether this process is a Sentinel: it has clients and no keys.

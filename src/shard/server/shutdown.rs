@@ -11,7 +11,7 @@ use tracing::warn;
 use crate::commands::Error;
 use crate::resp::Out;
 use crate::shard::control::{Control, Shutdown};
-use crate::shard::fanout::{Call, ask_control};
+use crate::shard::mesh::tasks::{Call, ask_control};
 use crate::shard::{Message, Shard, ShardIo};
 
 pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {

@@ -3,7 +3,7 @@
 use crate::commands::Error;
 use crate::observe::slot_stats::{Query, Row};
 use crate::resp::Out;
-use crate::shard::fanout::{Call, build_reply};
+use crate::shard::mesh::tasks::{Call, build_reply};
 use crate::shard::limits::SLOTS_COUNTED_PER_TURN;
 use crate::transaction::locks::{Claims, Mode};
 

@@ -12,7 +12,7 @@ use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
-use crate::shard::fanout::{Call, SHUTTING_DOWN};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN};
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
 

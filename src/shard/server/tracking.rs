@@ -10,7 +10,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
-use crate::shard::fanout::Call;
+use crate::shard::mesh::tasks::Call;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::tracking::{Mode, Redirect, Tracker};
 

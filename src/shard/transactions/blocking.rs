@@ -22,7 +22,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::Args;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
-use crate::shard::call::Call;
+use crate::shard::pipeline::call::Call;
 use crate::shard::control::{Acknowledged, Control};
 use crate::shard::limits::HANG_UP_CHECKS_PER_ROUND;
 use crate::shard::{Notice, Shard, ShardIo};

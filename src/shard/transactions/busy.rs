@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::cross_core::{Waiter, Work};
+use super::cross_shard::{Waiter, Work};
 use super::multi::aborted_by;
 use crate::commands::{Error, Outcome};
 use crate::observe::stats::CallResult;

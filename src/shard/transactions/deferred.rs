@@ -8,7 +8,7 @@
 //!   it.
 //! - The primary's stream is never deferred, because reads on the replica depend on its place in the queues.
 
-use super::cross_core::{Job, Waiter, Work};
+use super::cross_shard::{Job, Waiter, Work};
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Claims;
 

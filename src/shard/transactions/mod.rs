@@ -5,12 +5,12 @@
 //! - Commands and blocks are strictly serialisable, wherever their keys are.
 //! - Only this folder changes the holders of and waiters for a key.
 
+pub mod postponed;
+pub mod cross_shard;
 pub mod blocking;
 pub mod busy;
-pub mod cross_core;
 mod deferred;
 pub mod multi;
-mod put_off;
 pub mod ready_keys;
 pub mod watch;
 
@@ -26,7 +26,7 @@ use crate::transaction::watch::{MovedVersions, WatchTable};
 #[derive(Default)]
 pub struct Transactions {
     // As the owner of keys
-    locks: LockTable<cross_core::Waiter>,
+    locks: LockTable<cross_shard::Waiter>,
     /// The locks of scripts that have run for too long.
     busy: HashMap<Ticket, busy::ScriptKind>,
     deferred: deferred::Deferred,
@@ -35,13 +35,13 @@ pub struct Transactions {
     ready_keys: ready_keys::ReadyKeys,
 
     // For this shard's clients
-    in_progress: cross_core::InProgress,
+    in_progress: cross_shard::InProgress,
     blocked: blocking::BlockedClients,
 }
 
 impl Transactions {
     #[inline]
-    pub fn locks(&self) -> &LockTable<cross_core::Waiter> {
+    pub fn locks(&self) -> &LockTable<cross_shard::Waiter> {
         &self.locks
     }
 

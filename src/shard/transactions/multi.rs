@@ -8,7 +8,7 @@
 //! the block waits for it with all locks held. A block with whole-keyspace commands locks everything. It fetches remote
 //! keys only for the commands between two of those, which thus find every key on its owner.
 
-use super::cross_core::Work;
+use super::cross_shard::Work;
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
@@ -22,7 +22,7 @@ use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::multi::{Multi, Needs, Running, Tentative};
-use crate::shard::call::Call;
+use crate::shard::pipeline::call::Call;
 use crate::shard::limits::{COMMANDS_PER_FETCH, TENTATIVE_REPLY_BYTES};
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots;

@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 
 use hashbrown::{HashMap, HashSet};
 
-use super::cross_core::{Waiter, Work};
+use super::cross_shard::{Waiter, Work};
 use crate::commands::blocking::ValueView;
 use crate::keyspace::{KeyHash, Kind};
 use crate::shard::limits::READERS_PER_VISIT;

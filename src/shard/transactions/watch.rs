@@ -6,7 +6,7 @@ use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
-use crate::shard::fanout::Call;
+use crate::shard::mesh::tasks::Call;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::slots::{SlotMap, slot_of};
 use crate::transaction::checkout::lock_key;

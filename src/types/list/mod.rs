@@ -12,10 +12,10 @@
 //! Indexes count from the front and must be in range. The commands resolve negative indexes. Knows nothing about keys
 //! or replies.
 
+pub mod end_buffer;
 pub mod compact;
 mod edit;
 pub mod encoding;
-mod end;
 mod node;
 mod run;
 #[cfg(test)]
@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 
 pub use edit::TrimmedNodes;
 use encoding::{Encoding, LISTPACK_FRAME_BYTES, Limit};
-use end::End;
+use end_buffer::End;
 use node::Node;
 pub use run::Side;
 use run::Tally;

@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use super::id::Id;
 use super::log::Log;
-use super::ordered::IdMap;
-use super::sorted::{ItemPosition, SortedList};
+use super::id_map::IdMap;
+use super::sorted_list::{ItemPosition, SortedList};
 
 /// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use super::block::{Block, BlockLimits, Fields, Head, MAX_BLOCK_BYTES, BlockMeta, State};
 use super::id::{Id, NewId};
 use super::iter::Entries;
-use super::ordered::{IdMap, Position};
+use super::id_map::{IdMap, Position};
 use super::sealed::{OpenedBlock, Sealed, plain_bytes};
 use crate::types::lz4::{CompressionBackoff, Packing};
 use crate::types::packed::Item;

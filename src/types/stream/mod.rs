@@ -16,16 +16,16 @@
 //!
 //! Knows nothing about commands, replies or files.
 
+pub mod sorted_list;
+pub mod id_map;
 mod block;
 mod group;
 mod id;
 mod iter;
 mod listpack;
 mod log;
-mod ordered;
 mod references;
 mod sealed;
-mod sorted;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -45,7 +45,7 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use block::Block;
-use sorted::{ItemPosition, SortedList};
+use sorted_list::{ItemPosition, SortedList};
 
 /// A stream with its consumer groups.
 #[derive(Clone, Default)]

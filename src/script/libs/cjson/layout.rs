@@ -4,7 +4,7 @@
 //! on a few bytes is much cheaper than letting Lua perform them. This follows `ltable.c` of Lua 5.1.5. If that changed,
 //! only the order would differ.
 
-use crate::script::strings;
+use crate::script::string_table;
 
 /// The maximum number of keys, a power of two. The search for duplicate keys is quadratic in it.
 pub const MAX_KEYS: usize = 16;
@@ -18,7 +18,7 @@ pub fn plan(keys: &[&[u8]]) -> (u8, [u8; MAX_KEYS]) {
     let final_size = keys.len().next_power_of_two();
     let mut hashes = [0; MAX_KEYS / 2];
     for (hash, key) in hashes.iter_mut().zip(&keys[..final_size / 2]) {
-        *hash = strings::hash(key) as usize;
+        *hash = string_table::hash(key) as usize;
     }
     for exponent in 1..final_size.ilog2() {
         rehash(&mut order[..1 << exponent], &hashes);

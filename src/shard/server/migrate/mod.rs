@@ -24,7 +24,7 @@ use crate::keyspace::EventClass;
 use crate::rdb::{self, Compression};
 use crate::resp::{Out, OwnedArgs};
 use crate::shard::Shard;
-use crate::shard::fanout::{Call, SHUTTING_DOWN, build_reply};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply};
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
 use crate::types::numbers::parse_u64;
 

@@ -1,0 +1,183 @@
+//! Executes the commands that start, list and cancel slot migrations.
+
+use super::Migrations;
+use super::link::Link;
+use super::task::{Export, Import, Side, Task};
+use crate::base::random::random_hex;
+use crate::cluster::migration::requests::{self, Move, write_with_ranges};
+use crate::cluster::migration::{Direction, Feed, Input, Intake, Job, Timeouts, status};
+use crate::commands::options::int;
+use crate::commands::{Error, Outcome};
+use crate::control::Replication;
+use crate::control::replication::replica::stream::Stream;
+use crate::resp::{Args, Out, Proto, Writer};
+use crate::shard::mesh::tasks::build_reply;
+use crate::shard::{Handover, ShardIo};
+use crate::slots::{SlotSet, Topology};
+
+/// How long after CLUSTER MIGRATION CANCEL an already invited source is rejected.
+const WITHDRAWN_MS: u64 = 5000;
+
+impl Migrations {
+    fn slots(&self, direction: Direction) -> SlotSet {
+        self.tasks
+            .iter()
+            .filter(|task| task.job.direction == direction)
+            .flat_map(|task| task.job.slots.iter())
+            .collect()
+    }
+
+    /// Returns all jobs, newest first, each with its unsent bytes.
+    fn jobs(&self) -> impl Iterator<Item = (&Job, usize)> {
+        let running = self.tasks.iter().rev().map(|task| (&task.job, task.buffered_bytes()));
+        running.chain(self.ended.iter().map(|job| (job, 0)))
+    }
+
+    fn add(&mut self, job: Job, link: Link, side: Side) {
+        self.last_task += 1;
+        self.tasks.push(Task::new(self.last_task, job, link, side));
+    }
+
+    /// Cancels the selected jobs and returns their number.
+    fn cancel(&mut self, is_selected: impl Fn(&Job) -> bool) -> i64 {
+        let (now_ms, mut count) = (self.now_ms(), 0);
+        for task in self.tasks.iter_mut().filter(|task| is_selected(&task.job) && task.job.can_be_cancelled()) {
+            if matches!(task.side, Side::Invitation) {
+                self.withdrawn.retain(|(_, until_ms)| *until_ms > now_ms);
+                self.withdrawn.push((task.job.slots.clone(), now_ms + WITHDRAWN_MS));
+            }
+            task.job.handle(Input::Cancel, now_ms);
+            count += 1;
+        }
+        count
+    }
+}
+
+impl Replication {
+    pub(super) fn migration_command(
+        &mut self,
+        io: &mut ShardIo,
+        name: &str,
+        args: &Args<'_>,
+        proto: Proto,
+    ) -> Result<Out, Error> {
+        self.drive_migrations(io);
+        build_reply(proto, |out| {
+            let migrations = &mut self.migrations;
+            match name {
+                "migration" => return self.redis_migration_command(io, args, out),
+                "getslotmigrations" => {
+                    out.array(migrations.jobs().count());
+                    migrations.jobs().for_each(|(job, unsent_bytes)| status::write_migration(out, job, unsent_bytes));
+                    return Ok(());
+                }
+                "migrateslots" => {
+                    let moves =
+                        requests::migrate_slots(args, &migrations.topology, &migrations.slots(Direction::Export))?;
+                    moves.into_iter().for_each(|wanted| self.begin_export(io, wanted));
+                }
+                "cancelslotmigrations" if migrations.slots(Direction::Export).is_empty() => {
+                    return Err(Error::text("ERR No migrations ongoing"));
+                }
+                "cancelslotmigrations" => drop(migrations.cancel(|job| job.direction == Direction::Export)),
+                // DEBUG SLOTMIGRATION
+                _ if args.len() == 4 && args.is(2, "prevent-pause") => {
+                    migrations.prevents_pause = int(args.get(3))? != 0
+                }
+                _ if args.len() == 4 && args.is(2, "prevent-failover") => {
+                    migrations.prevents_failover = int(args.get(3))? != 0
+                }
+                _ => return Err(Error::subcommand_syntax(args)),
+            }
+            out.ok();
+            Ok(())
+        })
+    }
+
+    /// Executes CLUSTER MIGRATION IMPORT, STATUS or CANCEL.
+    fn redis_migration_command(&mut self, io: &mut ShardIo, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+        let selected =
+            || requests::selection(args).map(|id| move |job: &Job| id.is_none_or(|id| id == job.id.as_bytes()));
+        if args.is(2, "import") {
+            let wanted = requests::import(args, &self.migrations.topology, &self.migrations.slots(Direction::Import))?;
+            let (job, mut link) = self.connect_job(io, Direction::Import, wanted);
+            write_with_ranges(&mut link.unsent, &["CLUSTER", "MIGRATESLOTS"], &job.slots, &["NODE", &job.target]);
+            out.bulk_str(&job.id);
+            self.migrations.withdrawn.retain(|(slots, _)| *slots != job.slots);
+            self.migrations.add(job, link, Side::Invitation);
+        } else if args.is(2, "status") {
+            let is_selected = selected()?;
+            let jobs: Vec<&Job> = self.migrations.jobs().map(|(job, _)| job).filter(|job| is_selected(job)).collect();
+            out.array(jobs.len());
+            jobs.iter().for_each(|job| status::write_task(out, job));
+        } else if args.is(2, "cancel") {
+            out.int(self.migrations.cancel(selected()?));
+        } else {
+            return Err(Error::text("ERR unknown argument"));
+        }
+        Ok(())
+    }
+
+    fn new_job(&self, direction: Direction, name: String, Move { slots, peer }: Move) -> Job {
+        let nodes = if direction == Direction::Export { [Topology::MYSELF, peer] } else { [peer, Topology::MYSELF] };
+        let nodes = nodes.map(|node| self.migrations.topology.nodes[usize::from(node)].id.as_str());
+        Job::new(direction, name, slots, nodes, Timeouts::of(&self.config), self.migrations.now_ms())
+    }
+
+    fn connect_job(&mut self, io: &mut ShardIo, direction: Direction, wanted: Move) -> (Job, Link) {
+        let Migrations { links, topology, .. } = &mut self.migrations;
+        let link = Link::open(links, io, &topology.nodes[usize::from(wanted.peer)], &self.config);
+        (self.new_job(direction, random_hex(), wanted), link)
+    }
+
+    fn begin_export(&mut self, io: &mut ShardIo, wanted: Move) {
+        if let Some(cluster) = &mut self.cluster {
+            cluster.tell(crate::cluster::Event::Exporting(&wanted.slots));
+        }
+        let (job, mut link) = self.connect_job(io, Direction::Export, wanted);
+        let words = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", &job.source, "NAME", &job.name];
+        write_with_ranges(&mut link.unsent, &words, &job.slots, &[]);
+        let feed = Feed::new(job.slots.clone(), self.commands.clone(), self.shared.sequencer.next());
+        self.migrations.add(job, link, Side::Export(Box::new(Export { feed, repairs_since_ms: None })));
+    }
+
+    /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH.
+    pub(in crate::control) fn accept_import(&mut self, io: &mut ShardIo, handover: Handover) {
+        self.drive_migrations(io);
+        let socket = io.attach(handover.connection);
+        let mut job = match self.job_to_establish(io, &handover.request.args()) {
+            Ok(job) => job,
+            Err(error) => {
+                let mut out = Out::default();
+                Writer::new(&mut out, Proto::Resp2).error(error.message());
+                io.send(socket, out);
+                return self.migrations.refused.push(socket);
+            }
+        };
+        job.handle(Input::Established, self.migrations.now_ms());
+        let mut stream = Stream::new(0, 0);
+        stream.set_databases(u16::try_from(self.config.databases).unwrap_or(u16::MAX));
+        stream.feed(&handover.rest);
+        let intake = Intake::new(self.commands.clone(), job.slots.clone(), io.shards());
+        self.migrations.add(job, Link::accepted(socket), Side::Import(Box::new(Import { stream, intake, word: None })));
+        self.migrations.hidden_is_outdated = true;
+    }
+
+    /// Returns the job that invited this source, or a new job.
+    fn job_to_establish(&mut self, io: &mut ShardIo, args: &Args<'_>) -> Result<Job, Error> {
+        let now_ms = self.migrations.now_ms();
+        let Migrations { tasks, links, topology, hidden, withdrawn, .. } = &mut self.migrations;
+        let (name, wanted) = requests::establish(args, topology, |slot| hidden.contains(slot))?;
+        if withdrawn.extract_if(.., |(slots, _)| *slots == wanted.slots).any(|(_, until_ms)| until_ms > now_ms) {
+            return Err(Error::text("ERR The import was cancelled on the target"));
+        }
+        let has_invited = |task: &Task| matches!(task.side, Side::Invitation) && task.job.slots == wanted.slots;
+        let Some(at) = tasks.iter().position(has_invited) else {
+            return Ok(self.new_job(Direction::Import, name, wanted));
+        };
+        let Task { mut job, mut link, .. } = tasks.remove(at);
+        link.close(links, io);
+        job.name = name;
+        Ok(job)
+    }
+}

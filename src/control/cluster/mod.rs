@@ -1,0 +1,463 @@
+//! The driver of the cluster state machine: the bus, `nodes.conf`, the clock, and applying changes to the shards and
+//! replication.
+//!
+//! Invariants
+//! - Shards get a new topology first, then the matching role. Only then do paused writes resume.
+//! - Other nodes learn of a change once it is saved and applied here, or after [`MAX_HOLD_MS`] (a quarter of the node
+//!   timeout for imported slots). A vote always waits for the disk.
+//! - A command is answered once its change is saved and every shard has applied it.
+//! - The bus starts after the node's files are loaded.
+
+mod bus;
+mod migration;
+mod nodes_file;
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tracing::error;
+
+use super::Replication;
+use crate::base::clock;
+use crate::base::random::random_u64;
+use crate::cluster::{Action, Cluster, Event, ReplicationState, Request};
+use crate::commands::Error;
+use crate::config::{self, Config, PrimaryAddress};
+use crate::observe::replication::{Status, SyncRefusal};
+use crate::resp::Out;
+use crate::runtime::Event as SocketEvent;
+use crate::shard::barrier::BarrierWork;
+use crate::shard::cluster::BusDeliveries;
+use crate::shard::control::{ClusterCommand, ClusterControl};
+use crate::shard::mesh::tasks::{Answer, build_reply};
+use crate::shard::orders::Order;
+use crate::shard::{Hold, Message, ShardIo};
+use crate::slots::{CoreEndpoint, SlotMap, SlotSet, Topology};
+use bus::Bus;
+pub use bus::MAX_LINKS as MAX_BUS_LINKS;
+pub use migration::Migrations;
+use nodes_file::NodesFile;
+
+/// Token of the descriptor that signals a finished write of `nodes.conf`.
+const SAVED: u32 = 20;
+
+/// How long bus messages wait for the disk or a role change. A longer silence could make other nodes suspect this one.
+const MAX_HOLD_MS: u64 = 100;
+
+pub struct ClusterSide {
+    pub machine: Cluster,
+    bus: Bus,
+    deliveries: BusDeliveries,
+    file: NodesFile,
+    /// The state machine's clock: the Unix time at start-up, advanced by the monotonic clock.
+    started: (Instant, u64),
+    /// Until the bus starts: the number of shards that have not reported their non-empty slots, and the slots reported
+    /// so far.
+    loading: Option<(usize, SlotSet)>,
+    /// The replication state last reported to the state machine.
+    replication: ReplicationState,
+    has_busy_script: bool,
+
+    /// The topology last sent to the shards.
+    topology: Arc<Topology>,
+    /// The number of shards that have not confirmed the last topology. The next topology waits for them.
+    unconfirmed: usize,
+    has_new_topology: bool,
+    /// The primary that the shards were last ordered to follow.
+    primary: Option<PrimaryAddress>,
+    is_changing_role: bool,
+    /// Counts pauses and resumes, so that the barrier of one pause is not mistaken for that of the next.
+    pauses: u64,
+    /// The first batch number after the write pause, until the pause has been reported to the state machine.
+    paused_at: Option<u64>,
+
+    /// Actions delayed to keep the module's invariants.
+    held: Vec<Action>,
+    bus_held_since_ms: Option<u64>,
+    /// The time limit for the current or next delay of bus messages.
+    hold_ms: u64,
+    /// Whether imported slots were claimed during this delay. The shards then also wait for the disk: after a restart
+    /// without the claim, the node would delete keys that clients had written.
+    is_claiming: bool,
+    /// Delayed command replies. At most one per client.
+    replies: Vec<HeldReply>,
+    /// See [`ClusterControl::AwaitTopology`]. At most one per client.
+    awaiting_topology: Vec<Answer<()>>,
+}
+
+struct HeldReply {
+    answer: Answer<Result<Out, Error>>,
+    reply: Result<Out, Error>,
+    awaits_disk: bool,
+    awaits_role: bool,
+    /// Whether the command is SAVECONFIG, which has no effect other than the write.
+    only_saves: bool,
+}
+
+impl ClusterSide {
+    /// Reads `nodes.conf`, binds the bus port, and adjusts `config` for cluster mode. The error is a message for the
+    /// operator.
+    pub fn open(config: &mut Config, shards: usize) -> Result<Option<Box<ClusterSide>>, String> {
+        if !config.cluster_enabled {
+            return Ok(None);
+        }
+        check(config)?;
+        let (file, saved) = NodesFile::open(&config.cluster_config_file)?;
+        let path = file.path.display();
+        let bus = Bus::open(config)?;
+        let started = (Instant::now(), clock::unix_ms());
+        let machine = Cluster::new(config, saved.as_deref(), random_u64(), started.1).map_err(|error| {
+            format!("Unrecoverable error: corrupted cluster config file {path}: {error}. Repair it, or remove it to start as a new node.")
+        })?;
+        config::replace(&file.path, machine.nodes_conf().as_bytes())
+            .map_err(|error| format!("The cluster config file {path} cannot be written: {error}"))?;
+        config.replicaof = machine.primary_address();
+        config.databases = config.cluster_databases;
+        let mut side = ClusterSide {
+            topology: Arc::new(machine.topology()),
+            machine,
+            bus,
+            deliveries: BusDeliveries::default(),
+            file,
+            started,
+            loading: Some((shards, SlotSet::default())),
+            replication: ReplicationState::default(),
+            has_busy_script: false,
+            unconfirmed: 0,
+            has_new_topology: false,
+            primary: config.replicaof.clone(),
+            is_changing_role: false,
+            pauses: 0,
+            paused_at: None,
+            held: Vec::new(),
+            bus_held_since_ms: None,
+            hold_ms: MAX_HOLD_MS,
+            is_claiming: false,
+            replies: Vec::new(),
+            awaiting_topology: Vec::new(),
+        };
+        side.announce_cores(config, &SlotMap::even_over(*config.active_shards(shards).end(), shards));
+        Ok(Some(Box::new(side)))
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.started.1 + self.started.0.elapsed().as_millis() as u64
+    }
+
+    fn tell(&mut self, event: Event<'_>) {
+        let now_ms = self.now_ms();
+        self.machine.handle(event, now_ms);
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let hold_ends_ms = self.bus_held_since_ms.map_or(u64::MAX, |since_ms| since_ms + self.hold_ms);
+        let after_ms = self.machine.wakes_at().min(hold_ends_ms).saturating_sub(self.started.1);
+        self.started.0.checked_add(Duration::from_millis(after_ms)).filter(|_| self.loading.is_none())
+    }
+
+    pub(super) fn configure(&mut self, config: &Config) {
+        self.bus.configure(config);
+        // The bus port does not change with the client port.
+        let mut config = config.clone();
+        config.cluster_port = self.bus.port;
+        let now_ms = self.now_ms();
+        self.machine.configure(&config, now_ms);
+    }
+
+    pub(super) fn announce_cores(&mut self, config: &Config, slots: &SlotMap) {
+        if config.core_endpoints {
+            let endpoint =
+                |core| Some(CoreEndpoint { port: config.core_port(core as u32)?, slots: slots.range_of(core) });
+            self.tell(Event::Cores((0..slots.shard_count()).filter_map(endpoint).collect()));
+        }
+    }
+
+    /// Starts handing the node's slots over. Returns false if the node has not joined the cluster yet.
+    pub(super) fn leave(&mut self) -> bool {
+        self.loading.is_none().then(|| self.tell(Event::Leave)).is_some()
+    }
+
+    pub(super) fn stay(&mut self) {
+        self.tell(Event::Stay);
+    }
+
+    pub(super) fn role_changed(&mut self) {
+        self.is_changing_role = false;
+    }
+
+    pub(super) fn tend(&mut self, io: &mut ShardIo) {
+        self.bus.tend(io).into_iter().for_each(|event| self.tell(event));
+    }
+
+    pub(super) fn describe(&self, status: &mut Status) {
+        status.bus_links = self.bus.links().count();
+        status.bus_bytes = self.bus.links().map(|link| self.bus.pending_bytes(link)).sum();
+    }
+
+    fn on_used_slots(&mut self, io: &mut ShardIo, slots: &SlotSet) {
+        if let Some((cores, used)) = &mut self.loading {
+            *cores -= 1;
+            used.extend(slots.iter());
+        }
+        if let Some((_, used)) = self.loading.take_if(|(cores, _)| *cores == 0) {
+            self.tell(Event::Loaded(&used));
+            self.file.watch(io, SAVED);
+            self.bus.listen(io);
+        }
+    }
+
+    fn command(&mut self, command: &ClusterCommand, answer: Answer<Result<Out, Error>>) {
+        let ClusterCommand { name, ref args, proto, viewer, has_keys, from_primary, holds_locks } = *command;
+        self.note_changes();
+        let (now_ms, primary) = (self.now_ms(), self.machine.primary_address());
+        let unsent_bytes = &|link| self.bus.pending_bytes(link);
+        let request = Request { name, args: args.args(), viewer, has_keys, from_primary, unsent_bytes };
+        let reply = build_reply(proto, |out| self.machine.command(&request, now_ms, out));
+        let awaits_disk = self.note_changes() && !from_primary;
+        // A role change needs all locks and the end of the primary's stream, so such callers cannot wait for it.
+        let awaits_role = !holds_locks && !from_primary && primary != self.machine.primary_address();
+        self.replies.push(HeldReply { answer, reply, awaits_disk, awaits_role, only_saves: name == "saveconfig" });
+    }
+
+    /// Collects the state machine's changes. Returns whether `nodes.conf` needs to be written.
+    fn note_changes(&mut self) -> bool {
+        self.has_new_topology |= self.machine.take_topology_changed();
+        self.machine.take_unsaved().then(|| self.file.mark_stale()).is_some()
+    }
+
+    fn on_saved(&mut self) {
+        self.note_changes();
+        if let Some(is_saved) = self.file.take_result(self.now_ms()) {
+            self.tell(Event::Saved(is_saved));
+        }
+    }
+
+    /// Returns the state machine's current topology, if all shards have applied it.
+    fn settled_topology(&self) -> Option<&Arc<Topology>> {
+        (self.loading.is_none() && self.unconfirmed == 0 && !self.has_new_topology).then_some(&self.topology)
+    }
+
+    fn claim(&mut self, slots: &SlotSet, node_timeout_ms: u64) {
+        self.tell(Event::ClaimSlots(slots));
+        self.note_changes();
+        // The source deletes its keys when it learns of the claim, so wait longer for the disk before announcing it.
+        (self.hold_ms, self.is_claiming) = (self.hold_ms.max(node_timeout_ms / 4), true);
+    }
+
+    /// Sends the shards the next pending change: the topology first, then the role.
+    fn update_cores(&mut self, io: &mut ShardIo) {
+        if self.unconfirmed > 0 || (self.is_claiming && self.file.is_behind()) {
+            return;
+        }
+        if mem::take(&mut self.has_new_topology) {
+            let topology = Arc::new(self.machine.topology());
+            (0..io.shards()).for_each(|shard| io.post(shard, Message::order(Order::Topology(topology.clone()))));
+            self.topology = topology;
+            self.unconfirmed = io.shards();
+        } else if !self.is_changing_role && !self.machine.has_primary_at(self.primary.as_ref()) {
+            self.primary = self.machine.primary_address();
+            self.is_changing_role = true;
+            io.post(0, Message::order(Order::ChangeRole { target: self.primary.clone(), reports: true }));
+        }
+    }
+
+    fn release_replies(&mut self, io: &mut ShardIo) {
+        if self.unconfirmed == 0 {
+            self.awaiting_topology.drain(..).for_each(|answer| answer.send(io, ()));
+        }
+        let is_ready = |held: &mut HeldReply| {
+            !(self.unconfirmed > 0
+                || held.awaits_disk && self.file.is_behind()
+                || held.awaits_role && self.is_changing_role)
+        };
+        for held in self.replies.extract_if(.., is_ready) {
+            let failure = self.file.error().filter(|_| held.only_saves || held.awaits_disk && held.reply.is_ok());
+            let effect = if held.only_saves { "" } else { ". The command took effect, but a restart would undo it" };
+            let failure =
+                failure.map(|error| Error::with(format!("ERR error saving the cluster node config: {error}{effect}")));
+            held.answer.send(io, failure.map_or(held.reply, Err));
+        }
+    }
+
+    /// Takes the actions that need not be delayed any longer.
+    fn take_due_actions(&mut self, now_ms: u64) -> Vec<Action> {
+        self.held.append(&mut self.machine.take_actions());
+        let are_shards_behind = self.unconfirmed > 0 || self.is_changing_role;
+        let is_behind = are_shards_behind || self.file.is_behind();
+        let since_ms = self.bus_held_since_ms.unwrap_or(now_ms);
+        let holds_bus = is_behind && now_ms < since_ms + self.hold_ms;
+        self.bus_held_since_ms = holds_bus.then_some(since_ms);
+        if !holds_bus {
+            (self.hold_ms, self.is_claiming) = (MAX_HOLD_MS, false);
+        }
+        let is_due = |action: &mut Action| match action {
+            Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,
+            Action::PauseWrites | Action::ResumeWrites => !are_shards_behind,
+            // Sent directly after its topology, and therefore before any topology that returns the slots.
+            Action::DropSlots(_) => !self.has_new_topology,
+            Action::MayLeave => !is_behind,
+            Action::Deliver(_) => true,
+        };
+        self.held.extract_if(.., is_due).collect()
+    }
+}
+
+/// Checks that the other directives are compatible with cluster mode.
+fn check(config: &Config) -> Result<(), &'static str> {
+    if config.sentinel.is_some() {
+        Err("A Sentinel cannot be a node of a cluster: remove 'cluster-enabled yes'.")
+    } else if config.replicaof.is_some() {
+        Err("replicaof directive not allowed in cluster mode: remove it, and use CLUSTER REPLICATE.")
+    } else if (if config.tls_cluster { config.tls_port } else { config.port }) == 0 {
+        Err("A node of a cluster needs a 'port', or a 'tls-port' together with 'tls-cluster yes'.")
+    } else {
+        Ok(())
+    }
+}
+
+impl Replication {
+    /// Called once the data is loaded. The bus starts as soon as the shards have reported which slots have keys.
+    pub(super) fn join_cluster(&mut self, io: &mut ShardIo) {
+        self.forget_inherited_removals();
+        if self.cluster.is_some() {
+            self.order_all(io, || Order::FindUsedSlots);
+        }
+    }
+
+    /// Whether a slot import or a manual failover waits for the append-only file.
+    pub(super) fn cluster_awaits_disk(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.machine.awaits_disk() || self.migrations.awaits_disk())
+    }
+
+    /// Reports the current replication state to the state machine, and returns the driver.
+    fn updated_cluster(&mut self) -> Option<&mut ClusterSide> {
+        let is_loading = self.is_restoring() || self.replica.is_loading();
+        let cluster = self.cluster.as_deref_mut()?;
+        let progress = self.replica.progress().filter(|_| !cluster.is_changing_role);
+        let is_primary_empty = self.replica.sync_refusal() == Some(SyncRefusal::EmptyPrimary);
+        let offset = match cluster.primary {
+            None => self.primary.machine.stream().offset(),
+            // This also applies after a start from files, when the link has never been up.
+            Some(_) if is_primary_empty => self.replica.applier.applied(),
+            Some(_) => progress.map_or(0, |(applied, _)| applied),
+        };
+        let primary_heard_ms = progress.map(|(_, silent_ms)| cluster.now_ms().saturating_sub(silent_ms));
+        let is_link_down = !self.replica.is_streaming();
+        let synced_offset = self.primary.machine.on_disk();
+        let state =
+            ReplicationState { offset, primary_heard_ms, synced_offset, is_loading, is_link_down, is_primary_empty };
+        if state != mem::replace(&mut cluster.replication, state) {
+            cluster.tell(Event::Replication(state));
+        }
+        let has_busy_script = self.shared.busy_scripts.load(Ordering::Relaxed) > 0;
+        if has_busy_script != mem::replace(&mut cluster.has_busy_script, has_busy_script) {
+            cluster.tell(Event::BusyScript(has_busy_script));
+        }
+        Some(cluster)
+    }
+
+    /// Handles the cluster's socket events, and returns all others.
+    pub(super) fn on_cluster_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<SocketEvent<'a>> {
+        let Some(cluster) = self.updated_cluster() else { return Some(event) };
+        if let SocketEvent::Readable { token: SAVED } = event {
+            cluster.on_saved();
+        } else if !cluster.bus.owns(&event) {
+            return Some(event);
+        } else if let Some(event) = cluster.bus.on_event(io, event) {
+            cluster.tell(event);
+        }
+        None
+    }
+
+    pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, mut control: ClusterControl) {
+        if let ClusterControl::UsedSlots(slots) = &mut control {
+            // The keys of inherited imports are about to be removed.
+            self.migrations.inherited.slots().for_each(|slot| slots.remove(slot));
+        }
+        let Some(cluster) = self.updated_cluster() else {
+            return error!("Received a cluster message from a shard, but cluster mode is off.");
+        };
+        match control {
+            ClusterControl::Command { command, answer } => cluster.command(&command, answer),
+            ClusterControl::AwaitTopology(answer) => cluster.awaiting_topology.push(answer),
+            ClusterControl::TopologyApplied => cluster.unconfirmed -= 1,
+            ClusterControl::UsedSlots(slots) => cluster.on_used_slots(io, &slots),
+            ClusterControl::Sleep(duration) => std::thread::sleep(duration),
+            ClusterControl::Publish(publications) => {
+                publications.into_iter().for_each(|publication| cluster.tell(Event::Publish(publication)));
+            }
+        }
+    }
+
+    /// Applies the results of this tick: saves `nodes.conf`, updates the shards, and releases replies and actions.
+    pub(super) fn end_cluster_tick(&mut self, io: &mut ShardIo) {
+        let stream = self.primary.machine.stream();
+        let (next_number, offset) = (stream.next_number(), stream.offset());
+        let Some(cluster) = self.updated_cluster() else { return };
+        if cluster.loading.is_some() {
+            return cluster.release_replies(io);
+        }
+        // The barrier's notification can overtake another shard's last batch.
+        if cluster.paused_at.take_if(|number| *number <= next_number).is_some() {
+            cluster.tell(Event::WritesPaused { offset });
+        }
+        let now_ms = cluster.now_ms();
+        if cluster.machine.wakes_at() <= now_ms {
+            cluster.tell(Event::Woken);
+        }
+        cluster.note_changes();
+        cluster.file.write(now_ms, || cluster.machine.nodes_conf());
+        cluster.update_cores(io);
+        cluster.release_replies(io);
+        let actions = cluster.take_due_actions(now_ms);
+        let follows_primary = !cluster.is_changing_role && cluster.machine.has_primary_at(cluster.primary.as_ref());
+        if follows_primary && cluster.machine.take_chosen_primary() {
+            self.obey_choice_of_primary();
+        }
+        self.act_for_cluster(io, actions);
+    }
+
+    fn act_for_cluster(&mut self, io: &mut ShardIo, actions: Vec<Action>) {
+        let mut publications = Vec::new();
+        for action in actions {
+            let Some(cluster) = &mut self.cluster else { return };
+            match action {
+                Action::Connect { link, host, port } => cluster.bus.connect(io, link, host, port),
+                Action::Send { link, bytes } => {
+                    if let Some(event) = cluster.bus.send(io, link, &bytes) {
+                        cluster.tell(event);
+                        io.tick_again();
+                    }
+                }
+                Action::Close { link } => cluster.bus.close(io, link),
+                Action::PauseWrites => self.hold_for_failover(io, true),
+                Action::ResumeWrites => self.hold_for_failover(io, false),
+                Action::DropSlots(slots) => self.order_all(io, || Order::DropSlots(slots.clone())),
+                Action::Deliver(publication) => publications.push(publication),
+                Action::MayLeave => self.after_hand_over(io),
+            }
+        }
+        if !publications.is_empty()
+            && let Some(messages) = self.cluster.as_mut().and_then(|cluster| cluster.deliveries.admit(publications))
+        {
+            io.post(0, Message::order(Order::BusMessages(messages)));
+        }
+    }
+
+    /// Pauses or resumes writes for a manual failover.
+    fn hold_for_failover(&mut self, io: &mut ShardIo, hold: bool) {
+        let Some(cluster) = &mut self.cluster else { return };
+        cluster.pauses += 1;
+        cluster.paused_at = None;
+        self.primary.machine.is_paused = hold;
+        let pause = cluster.pauses;
+        let after = move |replication: &mut Replication, _: &mut ShardIo, number| {
+            if let Some(cluster) = replication.cluster.as_mut().filter(|cluster| hold && cluster.pauses == pause) {
+                cluster.paused_at = Some(number);
+            }
+        };
+        self.barrier(io, BarrierWork::HoldWrites { why: Hold::Failover, hold }, Box::new(after));
+    }
+}

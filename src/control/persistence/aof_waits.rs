@@ -1,0 +1,48 @@
+//! Commands that are answered only when the append-only file has every earlier write on disk, whatever `appendfsync`
+//! is: FLUSHALL, and a CONFIG SET that ends or moves the file.
+
+use super::{Replication, Saved};
+use crate::commands::Error;
+use crate::shard::ShardIo;
+use crate::shard::mesh::tasks::Answer;
+
+const NOT_WRITTEN: Error =
+    Error::text("ERR The command took effect, but the append-only file cannot be written. Check server logs.");
+
+pub(super) struct LogWait {
+    /// The writes are in the batches below this number.
+    number: u64,
+    /// The end of those batches in the stream, once they are merged.
+    offset: Option<u64>,
+    answer: Answer<Saved>,
+}
+
+impl Replication {
+    /// Answers when the batches below `number` are on disk, or at once if no append-only file is in effect.
+    pub fn sync_log(&mut self, io: &mut ShardIo, number: u64, answer: Answer<Saved>) {
+        self.files.log_waits.push(LogWait { number, offset: None, answer });
+        self.pump_aof(io);
+    }
+
+    pub(super) fn answer_log_waits(&mut self, io: &mut ShardIo) {
+        if self.files.log_waits.is_empty() || self.files.moving.is_some() {
+            return;
+        }
+        let (stream, is_replica) = (self.primary.machine.stream(), self.target().is_some());
+        let log = self.files.log.as_ref().filter(|log| log.has_base);
+        if log.is_some_and(|log| log.failed.is_some()) {
+            return self.fail_log_waits(io);
+        }
+        let is_over = |wait: &mut LogWait| {
+            if is_replica || stream.next_number() >= wait.number {
+                wait.offset.get_or_insert(stream.offset());
+            }
+            log.is_none_or(|log| wait.offset.is_some_and(|offset| log.needed_offset() >= Some(offset)))
+        };
+        self.files.log_waits.extract_if(.., is_over).for_each(|wait| wait.answer.send(io, Ok(())));
+    }
+
+    pub(super) fn fail_log_waits(&mut self, io: &mut ShardIo) {
+        self.files.log_waits.drain(..).for_each(|wait| wait.answer.send(io, Err(NOT_WRITTEN)));
+    }
+}

@@ -1,0 +1,113 @@
+//! FLUSHALL: replaces `dump.rdb` with an empty snapshot before the command is answered.
+//!
+//! The file needs no cut of the keyspace, so it does not wait for a rewrite, a full sync, or the locks of the MULTI
+//! block or script that called FLUSHALL.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+use std::time::Instant;
+
+use tracing::{info, warn};
+
+use super::{Purpose, Replication, Saved};
+use crate::base::{clock, memory};
+use crate::commands::Error;
+use crate::persistence::{Destination, Syncs};
+use crate::runtime::Worker;
+use crate::shard::ShardIo;
+use crate::shard::mesh::tasks::Answer;
+use crate::snapshot::SnapshotHeader;
+use crate::snapshot::assembly::flushed_rdb;
+
+/// Empty snapshots that are being written.
+pub(super) struct EmptySnapshots {
+    writer: Worker<(Destination, Vec<u8>), io::Result<u64>>,
+    /// In the order of the writer's jobs; at most one per client.
+    flushes: VecDeque<Flush>,
+}
+
+struct Flush {
+    /// The node's count of changes, including the flush.
+    changes: u64,
+    began: Instant,
+    answer: Answer<Saved>,
+}
+
+fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
+    let installed = destination.create(Syncs::AtTheEnd).and_then(|mut file| {
+        file.write(&bytes)?;
+        destination.install(file)
+    });
+    // An abandoned snapshot that contains the flushed keys may still be finishing.
+    installed.inspect_err(|_| destination.supersede_older())
+}
+
+impl Replication {
+    /// Abandons any snapshot that may contain the flushed keys. With save points, answers once `dump.rdb` is empty.
+    pub fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
+        if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
+            self.cancel_save(io, "all databases were emptied");
+        }
+        if self.is_restoring() || self.config.save.0.is_empty() {
+            return answer.send(io, Ok(()));
+        }
+        let flush = Flush { changes, began: Instant::now(), answer };
+        match self.begin_emptying(io) {
+            Ok(emptying) => emptying.flushes.push_back(flush),
+            Err(error) => self.finish_flush(io, flush, Err(error)),
+        }
+    }
+
+    fn begin_emptying(&mut self, io: &mut ShardIo) -> io::Result<&mut EmptySnapshots> {
+        let destination = self.snapshot_destination()?;
+        let header = SnapshotHeader {
+            unix_s: clock::unix_ms() / 1000,
+            used_memory: memory::used_bytes(),
+            libraries: self.shared.library_codes(),
+            ..SnapshotHeader::default()
+        };
+        let emptying = match self.files.emptying.take() {
+            Some(emptying) => emptying,
+            None => {
+                let writer = Worker::start("emptying", None, self.files.signal(io)?, write)?;
+                EmptySnapshots { writer, flushes: VecDeque::new() }
+            }
+        };
+        emptying.writer.submit((destination, flushed_rdb(&header, self.config.rdbchecksum)));
+        Ok(self.files.emptying.insert(emptying))
+    }
+
+    /// Answers the flushes whose files are written. The thread ends with the last one.
+    pub(super) fn on_emptying(&mut self, io: &mut ShardIo) {
+        let Some(mut emptying) = self.files.emptying.take() else { return };
+        for result in emptying.writer.done() {
+            if let Some(flush) = emptying.flushes.pop_front() {
+                self.finish_flush(io, flush, result);
+            }
+        }
+        self.files.emptying = Some(emptying).filter(|emptying| !emptying.flushes.is_empty());
+    }
+
+    fn finish_flush(&mut self, io: &mut ShardIo, flush: Flush, result: io::Result<u64>) {
+        let name = self.config.dbfilename.display();
+        let reply = match &result {
+            Ok(bytes) => {
+                info!("DB saved on disk: {bytes} bytes");
+                Ok(())
+            }
+            // Without a file, as in a read-only folder, no key can reappear. This failure must not block later writes.
+            Err(error) if matches!(Path::new(&self.config.dbfilename).try_exists(), Ok(false)) => {
+                warn!("No {name} can be written after FLUSHALL: {error}");
+                return flush.answer.send(io, Ok(()));
+            }
+            Err(error) => {
+                warn!("{name} cannot be emptied after FLUSHALL: {error}. Its keys would return with a restart.");
+                let text = format!("ERR The keys are removed from memory, but {name} cannot be emptied: {error}");
+                if self.config.stop_writes_on_bgsave_error { Err(Error::with(text)) } else { Ok(()) }
+            }
+        };
+        self.record_save(io, result.is_ok().then_some(flush.changes), flush.began.elapsed().as_secs());
+        flush.answer.send(io, reply);
+    }
+}

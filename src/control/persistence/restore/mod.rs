@@ -1,0 +1,529 @@
+//! Loads the data set from files at start-up, with the same code that a replica uses for its primary's data.
+//!
+//! Invariants
+//! - Clients get `LOADING` until everything is loaded.
+//! - An append-only file that ends inside a command or block is truncated there if `aof-load-truncated` allows it, and
+//!   the tail is kept in a side file. Any other damage ends the process and leaves the files untouched ([`failures`]).
+//! - The node resumes at the replication position recorded in the files, so replicas that are not past it need no full
+//!   sync.
+//!
+//! An RDB file is loaded into a separate data set, which then replaces the empty one atomically. Commands are applied
+//! like a primary's.
+
+mod failures;
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tracing::{error, info, warn};
+
+use super::startup::{StartupFiles, head};
+use super::{Replication, Saved, names};
+use crate::base::random::random_hex;
+use crate::observe::daemon::Supervisor;
+use crate::observe::replication::LoadingStatus;
+use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, side_files};
+use crate::rdb::{self, Reason};
+use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::control::replication::replica::load::{LoadError, Loader, SnapshotPosition};
+use crate::shard::barrier::BarrierWork;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::limits::MAX_STRING_BYTES;
+use crate::shard::orders::Order;
+use crate::shard::role::Loading;
+use crate::shard::{Message, ShardIo};
+
+const READ_BYTES: usize = 256 << 10;
+/// How often loading progress is logged.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+enum Stage {
+    /// Waiting for the shards to pass a barrier.
+    Waiting,
+    /// Reading an RDB file into a separate data set.
+    Data(Box<Loader>),
+    /// The RDB data is read, but the shards may still be inserting it.
+    Loaded(Box<Loader>),
+    /// Applying commands up to file offset `end`.
+    Commands { end: u64 },
+}
+
+pub(super) struct Restore {
+    id: u64,
+    began: Instant,
+    reported: Instant,
+    files: Option<AppendOnly<Disk>>,
+    parts: VecDeque<Part>,
+    /// The part being read, and the number of bytes read from it.
+    part: Part,
+    read: u64,
+    file: Option<File>,
+    stage: Stage,
+    total_bytes: u64,
+    read_before: u64,
+    keys: u64,
+    started_ms: u64,
+    /// The files record the data's position in a replication stream.
+    has_position: bool,
+    /// The offset at which to truncate the last part's torn tail.
+    torn_at: Option<u64>,
+    /// The number of failed commands that the configuration allowed to skip.
+    skipped_commands: u64,
+    /// Set for DEBUG RELOAD, where the node already has data and a role.
+    reloads: Option<Answer<Saved>>,
+    _locks: Vec<Lock>,
+}
+
+impl Restore {
+    pub fn status(&self) -> LoadingStatus {
+        LoadingStatus {
+            is_async: false,
+            started_ms: self.started_ms,
+            total_bytes: self.total_bytes,
+            loaded_bytes: self.read_before + self.read,
+        }
+    }
+
+    pub fn log_progress(&mut self) {
+        if self.reported.elapsed() >= PROGRESS_INTERVAL {
+            self.reported = Instant::now();
+            let (loaded, total) = (self.read_before + self.read, self.total_bytes);
+            info!("Loading: {}%, {loaded} of {total} bytes", loaded * 100 / total.max(1));
+        }
+    }
+
+    fn unreadable(&self, error: &io::Error) -> ! {
+        exit_with_error(&format!("Fatal error: {} cannot be read: {error}", self.display_path()))
+    }
+
+    /// The file that is being read, for messages.
+    fn display_path(&self) -> String {
+        self.part.path.display().to_string()
+    }
+}
+
+/// Exits the process because the data cannot be loaded.
+fn exit_with_error(message: &str) -> ! {
+    error!("{message}");
+    eprintln!("{message}");
+    std::process::exit(1);
+}
+
+impl Replication {
+    /// Starts from the files found: loads their data, or resumes an empty append-only file.
+    pub(in crate::control) fn start_from_files(&mut self, io: &mut ShardIo, mut found: StartupFiles) {
+        self.files.folder.clone_from(&self.config.dir);
+        if found.has_data() {
+            if let Some(age) = found.age() {
+                self.replica.note_age_of_files(age);
+            }
+            // Role changes wait until the data is loaded.
+            self.changes = Some(VecDeque::new());
+            return self.restore(io, found, None);
+        }
+        self.files.locks = std::mem::take(&mut found.locks);
+        if let Some(files) = found.files {
+            self.resume_aof(io, files);
+        } else {
+            self.configure_files(io);
+        }
+    }
+
+    /// Loads the snapshot that DEBUG RELOAD has just saved.
+    pub(super) fn reload(&mut self, io: &mut ShardIo, path: PathBuf, answer: Answer<Saved>) {
+        let len = std::fs::metadata(&path).map_or(0, |file| file.len());
+        let found = StartupFiles { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..StartupFiles::default() };
+        self.restore(io, found, Some(answer));
+    }
+
+    fn restore(&mut self, io: &mut ShardIo, found: StartupFiles, reloads: Option<Answer<Saved>>) {
+        let StartupFiles { mut parts, files, locks } = found;
+        let Some(part) = parts.pop_front() else { return };
+        self.replica.next_sync += 1;
+        let total_bytes = part.len + parts.iter().map(|part| part.len).sum::<u64>();
+        self.files.restore = Some(Box::new(Restore {
+            id: self.replica.next_sync,
+            began: Instant::now(),
+            reported: Instant::now(),
+            files,
+            parts,
+            part,
+            read: 0,
+            file: None,
+            stage: Stage::Waiting,
+            total_bytes,
+            read_before: 0,
+            keys: 0,
+            started_ms: crate::base::clock::unix_ms(),
+            has_position: false,
+            torn_at: None,
+            skipped_commands: 0,
+            reloads,
+            _locks: locks,
+        }));
+        self.read_part(io);
+    }
+
+    /// Starts reading the current part.
+    fn read_part(&mut self, io: &mut ShardIo) {
+        let Some(restore) = &mut self.files.restore else { return };
+        let path = restore.part.path.clone();
+        info!("Reading {}: {} bytes", path.display(), restore.part.len);
+        let file = match File::open(&path) {
+            Ok(file) => file,
+            Err(error) => exit_with_error(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display())),
+        };
+        restore.read = 0;
+        if restore.part.kind == Kind::Rdb {
+            restore.file = Some(file);
+            let (id, flushes) = (restore.id, restore.reloads.is_some());
+            let begin = BarrierWork::BeginLoading { id, mode: Loading::Blocking, flushes };
+            return self.barrier(io, begin, Box::new(|replication, io, _| replication.read_data(io)));
+        }
+        let placed = first_position(&file).unwrap_or_else(|error| restore.unreadable(&error));
+        restore.file = Some(file);
+        let placed = placed.or_else(|| (restore.has_position && restore.part.len > 0).then(unknown_history));
+        self.read_from(io, placed);
+    }
+
+    /// Starts applying commands. `placed` is their position in the stream, if known.
+    fn read_from(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
+        let Some(restore) = &mut self.files.restore else { return };
+        let Some(file) = &restore.file else { return };
+        let end = end_without_zeros(file, restore.read, restore.part.len);
+        restore.stage = Stage::Commands { end: end.unwrap_or_else(|error| restore.unreadable(&error)) };
+        let stream = self.primary.machine.stream();
+        let database = placed.as_ref().map_or(0, |placed| placed.db);
+        if let Some(SnapshotPosition { id, offset, .. }) = placed {
+            let goes_on = restore.has_position && stream.offset() == offset;
+            restore.has_position = true;
+            self.drive_primary(
+                io,
+                if goes_on { PrimaryEvent::Continued { id, offset } } else { PrimaryEvent::NewHistory { id, offset } },
+            );
+        }
+        let offset = self.primary.machine.stream().offset();
+        self.reset_stream_to(offset, database);
+        self.replica.stream.skip_annotations();
+        self.continue_restore(io);
+    }
+
+    /// Continues loading until the shards apply backpressure.
+    pub(in crate::control) fn continue_restore(&mut self, io: &mut ShardIo) {
+        match self.files.restore.as_ref().map(|restore| &restore.stage) {
+            Some(Stage::Data(_)) => self.read_records(io),
+            Some(Stage::Loaded(loader)) if loader.is_drained() => self.install_data(io),
+            Some(&Stage::Commands { end }) => self.read_commands(io, end),
+            Some(Stage::Loaded(_) | Stage::Waiting) | None => {}
+        }
+    }
+
+    // Data
+
+    fn read_data(&mut self, io: &mut ShardIo) {
+        let databases = u16::try_from(self.config.databases).unwrap_or(u16::MAX);
+        let slots = self.replica.applier.slots().clone();
+        let mut loader = Loader::new(slots, databases, MAX_STRING_BYTES, self.config.rdbchecksum);
+        if let Some(restore) = &mut self.files.restore {
+            // As in Redis, neither a replica nor the base of an append-only file has expired keys.
+            if restore.files.is_none() && self.config.replicaof.is_none() {
+                loader.expired_before_ms = restore.started_ms;
+            }
+            restore.stage = Stage::Data(Box::new(loader));
+        }
+        self.continue_restore(io);
+    }
+
+    fn read_records(&mut self, io: &mut ShardIo) {
+        let mut buffer = vec![0; READ_BYTES];
+        loop {
+            let Some(restore) = &mut self.files.restore else { return };
+            let (Stage::Data(loader), Some(file)) = (&mut restore.stage, &mut restore.file) else { return };
+            if loader.is_full() {
+                return;
+            }
+            let read = match file.read(&mut buffer) {
+                Ok(read) => read,
+                Err(error) => restore.unreadable(&error),
+            };
+            let fed = match loader.feed(&buffer[..read]) {
+                // Commands follow the RDB data.
+                Err(LoadError::Trailing { offset }) if restore.files.is_some() => Ok(Some(offset)),
+                Err(error) => Err(error),
+                Ok(()) => Ok((read == 0).then_some(restore.read)),
+            };
+            restore.read += read as u64;
+            let ended = fed.and_then(|ended| match ended {
+                Some(end) => match loader.finish() {
+                    // The reader has read ahead, past a large value.
+                    Err(LoadError::Damaged(rdb::Error { offset, reason: Reason::Trailing }))
+                        if restore.files.is_some() =>
+                    {
+                        Ok(Some((offset, loader.flush().keys)))
+                    }
+                    finished => finished.map(|summary| Some((end, summary.keys))),
+                },
+                None => Ok(None),
+            });
+            let (id, ready) = (restore.id, std::mem::take(&mut loader.ready));
+            match ended {
+                Ok(None) => {}
+                Ok(Some((end, keys))) => {
+                    restore.keys += keys;
+                    restore.read = end;
+                    if let Stage::Data(loader) = std::mem::replace(&mut restore.stage, Stage::Waiting) {
+                        restore.stage = Stage::Loaded(loader);
+                    }
+                }
+                Err(error) => restore.refuse_rdb(&error),
+            }
+            for (shard, parcel) in ready {
+                io.post(shard, Message::order(Order::Load { id, parcel }));
+            }
+            if is_past_rdb_data(&self.files.restore) {
+                return self.continue_restore(io);
+            }
+        }
+    }
+
+    /// Handles a shard's confirmation of loaded data. Returns false if `id` does not belong to this restore.
+    pub(in crate::control) fn on_restored(
+        &mut self,
+        io: &mut ShardIo,
+        id: u64,
+        bytes: usize,
+        result: &Result<(), String>,
+    ) -> bool {
+        let Some(restore) = self.files.restore.as_mut().filter(|restore| restore.id == id) else { return false };
+        if let Err(error) = result {
+            exit_with_error(&format!("Fatal error loading {}: {error}", restore.display_path()));
+        }
+        if let Stage::Data(loader) | Stage::Loaded(loader) = &mut restore.stage {
+            loader.on_parcel_loaded(bytes);
+        }
+        self.continue_restore(io);
+        true
+    }
+
+    /// Replaces the empty data set with the loaded one.
+    fn install_data(&mut self, io: &mut ShardIo) {
+        let Some(restore) = &mut self.files.restore else { return };
+        let Stage::Loaded(loader) = std::mem::replace(&mut restore.stage, Stage::Waiting) else { return };
+        let id = restore.id;
+        let placed = loader.position();
+        restore.keys -= loader.expired;
+        self.files.stats.keys_expired = loader.expired;
+        let then = move |replication: &mut Replication, io: &mut ShardIo, _| replication.data_installed(io, placed);
+        self.barrier(io, BarrierWork::FinishLoading { id }, Box::new(then));
+    }
+
+    fn data_installed(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
+        let Some(restore) = &mut self.files.restore else { return };
+        if restore.reloads.is_some() {
+            return self.finish_restore(io);
+        }
+        if restore.read < restore.part.len {
+            self.read_from(io, placed.map(|_| unknown_history()));
+        } else if placed.is_some() {
+            self.read_from(io, placed);
+        } else {
+            self.next_part(io);
+        }
+    }
+
+    // Commands
+
+    fn read_commands(&mut self, io: &mut ShardIo, end: u64) {
+        let mut buffer = std::mem::take(&mut self.replica.scratch);
+        buffer.resize(READ_BYTES, 0);
+        let mut is_read = false;
+        while !self.replica.has_pending_units() {
+            let Some(restore) = &mut self.files.restore else { return };
+            let Some(file) = &mut restore.file else { return };
+            let wanted = (end - restore.read).min(READ_BYTES as u64) as usize;
+            match file.read_at(&mut buffer[..wanted], restore.read) {
+                Ok(0) => {
+                    is_read = true;
+                    break;
+                }
+                Ok(read) => {
+                    restore.read += read as u64;
+                    self.replica.stream.feed(&buffer[..read]);
+                    self.apply_stream(io);
+                }
+                Err(error) => restore.unreadable(&error),
+            }
+        }
+        self.replica.scratch = buffer;
+        if !is_read || !self.replica.applier.is_idle() {
+            return;
+        }
+        let Some(restore) = &self.files.restore else { return };
+        let (whole, is_placed) = (restore.read - self.replica.stream.pending_file_bytes(), restore.has_position);
+        if whole < restore.part.len {
+            self.on_incomplete_end(whole, end);
+        }
+        if is_placed && self.replica.stream.has_foreign_commands() {
+            info!(
+                "Another server has appended to the append-only file: the replication history before that is dropped"
+            );
+            // Keep the offset, because later annotations count from it.
+            let offset = self.primary.machine.stream().offset();
+            self.drive_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset });
+        }
+        for (id, offset) in self.replica.stream.take_annotated_ids().into_iter().filter(|_| is_placed) {
+            self.drive_primary(io, PrimaryEvent::Continued { id, offset });
+        }
+        self.next_part(io);
+    }
+
+    // Completion
+
+    fn next_part(&mut self, io: &mut ShardIo) {
+        let Some(restore) = &mut self.files.restore else { return };
+        restore.read_before += restore.part.len;
+        restore.read = 0;
+        match restore.parts.pop_front() {
+            Some(part) => {
+                restore.part = part;
+                self.read_part(io);
+            }
+            None => self.finish_restore(io),
+        }
+    }
+
+    /// Finishes the restore after the last part.
+    fn finish_restore(&mut self, io: &mut ShardIo) {
+        let Some(restore) = self.files.restore.take() else { return };
+        let Restore { began, files, part, keys, has_position: is_placed, torn_at, skipped_commands, reloads, _locks: locks, .. } =
+            *restore;
+        let took = began.elapsed().as_secs_f64();
+        self.files.stats.keys_loaded = keys;
+        if let Some(answer) = reloads {
+            info!("DB reloaded: {keys} keys, in {took:.3} seconds");
+            self.end_reloading(io);
+            return answer.send(io, Ok(()));
+        }
+        let from = if files.is_some() { "append only file" } else { "disk" };
+        info!("DB loaded from {from}: {took:.3} seconds, keys loaded: {keys}");
+        if skipped_commands > 0 {
+            warn!("{skipped_commands} commands of the append-only file failed and were skipped.");
+        }
+        self.files.locks = locks;
+        let target = self.config.replicaof.clone();
+        // Frees the read buffers and stops accepting annotations, which a primary does not send.
+        self.reset_stream_to(self.primary.machine.stream().offset(), self.replica.stream.database());
+        if is_placed && target.is_none() {
+            // No replica has seen the writes that follow, so they start a new history.
+            self.drive_primary(io, PrimaryEvent::Promoted);
+        }
+        self.mark_position_known();
+        if let Some(mut files) = files {
+            if let Some(end) = torn_at {
+                cut_torn_end(&mut files, &part.path, end);
+            }
+            let history = self.primary.machine.stream().history();
+            // A primary selects a database before its first write; a replica continues its primary's stream.
+            let database = if target.is_some() { self.replica.stream.database() } else { 0 };
+            let head = head(history.id(), history.offset(), database);
+            // If the last part is empty or its stream position is known, a position annotation in it is enough.
+            // Otherwise start a new increment.
+            let resumed = files.resume().map_err(|error| error.to_string()).and_then(|()| {
+                let is_empty = files.parts().last().is_some_and(|part| part.len == 0);
+                let begun = if is_placed || is_empty { files.append(&[&head]) } else { files.begin_increment(&head) };
+                begun.map_err(|error| error.to_string())
+            });
+            if let Err(error) = resumed {
+                exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}"));
+            }
+            self.resume_aof(io, files);
+        }
+        let logs = self.files.log.is_some() || self.config.appendonly || is_placed;
+        let then = move |replication: &mut Replication, io: &mut ShardIo, number| {
+            replication.shared.saved_changes.store(0, Ordering::Relaxed);
+            if let Some(target) = target {
+                replication.change_role(io, Some(target), number);
+            }
+            replication.configure_files(io);
+            replication.end_change(io);
+            replication.join_cluster(io);
+            info!("Ready to accept connections");
+            if let Err(error) = Supervisor::detect(replication.config.supervised).ready("Ready to accept connections") {
+                warn!("{error}");
+            }
+        };
+        self.barrier(io, BarrierWork::Restored { logs }, Box::new(then));
+    }
+
+    /// Resumes appending to `files`.
+    fn resume_aof(&mut self, io: &mut ShardIo, files: AppendOnly<Disk>) {
+        let offset = self.primary.machine.stream().offset();
+        let begin = |signal| AofWriter::start(None, signal, Some(files), names(&self.config), offset);
+        let started = self.files.signal(io).and_then(begin);
+        match started {
+            Ok(log) => self.files.log = Some(log),
+            Err(error) => exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}")),
+        }
+        self.on_aof_progress(io);
+    }
+}
+
+/// Moves the bytes after `end` from the last part, at `path`, to a side file.
+fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
+    let place = path.display();
+    let side = side_files::keep_tail(path, end).unwrap_or_else(|error| {
+        exit_with_error(&format!("The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."))
+    });
+    if let Err(error) = files.truncate_last(end) {
+        exit_with_error(&format!("The append-only file cannot be truncated to its last complete command: {error}"));
+    }
+    warn!(
+        "AOF {place} loaded anyway because aof-load-truncated is enabled: it is cut to {end} bytes. The rest is kept in {}.",
+        side.display()
+    );
+}
+
+/// Returns a fresh history for commands that have no position annotation but follow data that has one.
+///
+/// Another server wrote them, and its files do not match its replication stream byte for byte. Counting them would give
+/// a wrong offset, from which a primary would repeat or skip writes.
+fn unknown_history() -> SnapshotPosition {
+    SnapshotPosition { id: random_hex(), offset: 0, db: 0 }
+}
+
+fn is_past_rdb_data(restore: &Option<Box<Restore>>) -> bool {
+    restore.as_ref().is_none_or(|restore| !matches!(restore.stage, Stage::Data(_)))
+}
+
+/// Returns the first stream position in the annotations at the start of a file.
+fn first_position(file: &File) -> io::Result<Option<SnapshotPosition>> {
+    let mut bytes = Vec::new();
+    file.take(annotations::MAX_LINE_BYTES as u64).read_to_end(&mut bytes)?;
+    let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+    let mut notes = lines.take_while(|line| line.starts_with(b"#") && line.ends_with(b"\n"));
+    Ok(notes.find_map(|line| match Annotation::parse(line)? {
+        // The stream parser reads the annotation too, and selects its database.
+        Annotation::Position(at) => Some(SnapshotPosition { id: at.replication_id.to_owned(), offset: at.offset, db: 0 }),
+        Annotation::Time { .. } | Annotation::Closed => None,
+    }))
+}
+
+/// Returns the end of the range `from..end` without trailing zeros, which a power loss leaves in place of unsynced
+/// appends.
+fn end_without_zeros(file: &File, from: u64, mut end: u64) -> io::Result<u64> {
+    let mut buffer = vec![0; READ_BYTES];
+    while end > from {
+        let block = &mut buffer[..(end - from).min(READ_BYTES as u64) as usize];
+        end -= block.len() as u64;
+        file.read_exact_at(block, end)?;
+        if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
+            return Ok(end + last as u64 + 1);
+        }
+    }
+    Ok(from)
+}

@@ -1,0 +1,401 @@
+//! Saves a snapshot to a file: `dump.rdb`, or the base of an append-only file.
+//!
+//! Invariants
+//! - Only one save runs at a time, and none while the shards produce a snapshot for replicas.
+//! - The shards get only a bounded amount ahead of the disk.
+//! - The previous file stays until the new one is complete and synced. A failed save leaves nothing behind.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use tracing::{info, warn};
+
+use super::{Purpose, Replication};
+use crate::base::clock;
+use crate::commands::Error;
+use crate::journal::stream::CutAt;
+use crate::persistence::append_only::manifest_name;
+use crate::persistence::schedule::Retry;
+use crate::persistence::{Destination, SnapshotFile, Syncs};
+use crate::rdb::StreamPosition;
+use crate::control::replication::primary::io::Cut;
+use crate::runtime::Worker;
+use crate::shard::ShardIo;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::orders::Order;
+use crate::snapshot::assembly::{Delivery, Sink, Snapshot, Stage};
+use crate::snapshot::{Chunk, SnapshotFormat};
+use crate::types::byte_text;
+
+/// The result of a save, with the error reply on failure.
+pub type Saved = Result<(), Error>;
+
+pub(super) enum Job {
+    Write(Bytes),
+    Finish,
+}
+
+/// The file that a snapshot is written to.
+#[derive(Clone)]
+enum Target {
+    Snapshot(Destination),
+    Base(PathBuf),
+}
+
+pub(super) enum Done {
+    Written(usize),
+    Finished(u64),
+    Failed(String),
+}
+
+/// The snapshot that is being saved.
+pub(super) struct Saving {
+    pub id: u64,
+    pub purpose: Purpose,
+    pub began: Instant,
+    snapshot: Snapshot,
+    sink: Sink,
+    cut: Option<Cut>,
+    /// The writer thread, started once the file's path is known.
+    file: Option<Worker<Job, Done>>,
+    /// The path of `dump.rdb` when the file was opened.
+    path: PathBuf,
+    answers: Vec<Answer<Saved>>,
+    /// No client or save point requested this save, so a client's SAVE or BGSAVE preempts it.
+    pub is_preemptible: bool,
+    /// The `Finish` job has been submitted.
+    is_finishing: bool,
+    /// Cleared to make the writer thread stop early.
+    is_wanted: Arc<AtomicBool>,
+}
+
+/// Why a save produced no snapshot.
+pub(in crate::control) enum Failure {
+    /// A disk error or another fault, which is reported to clients.
+    Broken(String),
+    /// The save was cancelled.
+    Cancelled(String),
+}
+
+impl Failure {
+    fn text(&self) -> &str {
+        match self {
+            Failure::Broken(text) | Failure::Cancelled(text) => text,
+        }
+    }
+}
+
+/// Returns the job handler of the writer thread.
+fn work(target: Target, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(Job) -> Done + Send + 'static {
+    let mut file: Option<SnapshotFile> = None;
+    let mut run = move |job: Job| {
+        if !is_wanted.load(Ordering::Relaxed) {
+            file = None;
+            return Ok(Done::Failed("the save was cancelled".to_owned()));
+        }
+        let mut open = match file.take() {
+            Some(open) => open,
+            None => match &target {
+                Target::Base(path) => SnapshotFile::at(path, syncs)?,
+                Target::Snapshot(destination) => destination.create(syncs)?,
+            },
+        };
+        match (job, &target) {
+            (Job::Write(bytes), _) => {
+                open.write(&bytes)?;
+                file = Some(open);
+                Ok(Done::Written(bytes.len()))
+            }
+            (Job::Finish, Target::Snapshot(destination)) => destination.install(open).map(Done::Finished),
+            (Job::Finish, Target::Base(_)) => open.finish().map(Done::Finished),
+        }
+    };
+    move |job| run(job).unwrap_or_else(|error: io::Error| Done::Failed(error.to_string()))
+}
+
+impl Replication {
+    /// Starts saving a snapshot. No other snapshot may be in progress. `answer` is sent when the save ends.
+    pub(super) fn begin_saving(&mut self, io: &mut ShardIo, purpose: Purpose, answer: Option<Answer<Saved>>) {
+        let machine = &mut self.primary.machine;
+        let in_stream = purpose == Purpose::Base || machine.stream().backlog().is_some();
+        let offset = machine.stream().offset();
+        let id = machine.begin_saving(in_stream);
+        let is_base = purpose == Purpose::Base;
+        let mut snapshot = Snapshot::new(id, SnapshotFormat::Rdb, Delivery::File { is_base });
+        snapshot.has_checksum = self.config.rdbchecksum;
+        if is_base {
+            info!("Background append only file rewriting started");
+            self.files.await_cut(offset);
+        } else {
+            info!("Background saving started");
+        }
+        let answers = answer.into_iter().collect();
+        let saving = Saving {
+            id,
+            purpose,
+            began: Instant::now(),
+            sink: snapshot.add_sink(),
+            snapshot,
+            cut: None,
+            file: None,
+            path: PathBuf::new(),
+            answers,
+            is_preemptible: false,
+            is_finishing: false,
+            is_wanted: Arc::new(AtomicBool::new(true)),
+        };
+        self.files.saving = Some(saving);
+        let then = move |replication: &mut Replication, io: &mut ShardIo, cut: Cut| replication.save_cut(io, id, cut);
+        self.take_snapshot(io, id, SnapshotFormat::Rdb, in_stream, Box::new(then));
+    }
+
+    fn save_cut(&mut self, io: &mut ShardIo, id: u64, cut: Cut) {
+        let Some(saving) = self.files.saving.as_mut().filter(|saving| saving.id == id) else {
+            return; // abandoned meanwhile
+        };
+        let at = cut.at;
+        saving.cut = Some(cut);
+        let took = saving.began.elapsed();
+        self.observe_latency(io, "rdb-cut", took);
+        let is_in_stream = self.primary.machine.awaits_cut();
+        match self.primary.machine.cut_saving(at) {
+            Some(offset) => self.on_save_cut_offset(io, offset),
+            None if !is_in_stream => self.save_from(io, None),
+            None => {}
+        }
+    }
+
+    /// Continues the save once the cut's stream offset is known.
+    pub(in crate::control) fn on_save_cut_offset(&mut self, io: &mut ShardIo, offset: u64) {
+        let Some(saving) = &self.files.saving else { return };
+        let db = match &saving.cut {
+            Some(Cut { at: CutAt::Offset { db, .. }, .. }) => *db,
+            _ => 0,
+        };
+        if saving.purpose == Purpose::Base {
+            let id = self.primary.machine.stream().history().id().to_owned();
+            self.files.cut_log(&id, offset, db);
+            self.on_aof_progress(io);
+        }
+        self.save_from(io, Some((offset, db)));
+        self.pump_aof(io);
+    }
+
+    fn save_from(&mut self, io: &mut ShardIo, position: Option<(u64, u32)>) {
+        let history = self.primary.machine.stream().history().id().to_owned();
+        let Some(saving) = &mut self.files.saving else { return };
+        let Some(cut) = &saving.cut else { return };
+        let position = position.map(|(offset, db)| StreamPosition { db: db.into(), replication_id: &history, offset });
+        saving.snapshot.begin(&cut.header, position);
+        let early = saving.snapshot.take_early();
+        if saving.purpose != Purpose::Base {
+            self.open_snapshot_file(io, None);
+        }
+        early.into_iter().for_each(|chunk| self.save_chunk(io, chunk));
+    }
+
+    /// Locks `dump.rdb`, and returns the destination of a snapshot that is newer than all before.
+    pub(super) fn snapshot_destination(&mut self) -> io::Result<Destination> {
+        let path = Path::new(&self.config.dbfilename);
+        self.files.lock(path).map_err(io::Error::other)?;
+        let mut destination = self.files.destinations.next(path)?;
+        if self.has_aof() && self.files.log.as_ref().is_some_and(|log| log.has_base && log.failed.is_none()) {
+            let names = super::names(&self.config);
+            let manifest = byte_text::decode_os(&manifest_name(&names.folder, &names.file));
+            destination.manifest = Some(destination.path.with_file_name(manifest));
+        }
+        Ok(destination)
+    }
+
+    /// Starts the writer thread: for a base at `place`, otherwise for `dump.rdb` under a temporary name.
+    pub(super) fn open_snapshot_file(&mut self, io: &mut ShardIo, place: Option<PathBuf>) {
+        let target =
+            match place.map_or_else(|| self.snapshot_destination().map(Target::Snapshot), |at| Ok(Target::Base(at))) {
+                Ok(target) => target,
+                Err(error) => return self.saving_failed(io, &error.to_string()),
+            };
+        let syncs = if self.config.rdb_save_incremental_fsync { Syncs::AsItGrows } else { Syncs::AtTheEnd };
+        let Some(saving) = &mut self.files.saving else { return };
+        if let Target::Snapshot(destination) = &target {
+            saving.path.clone_from(&destination.path);
+        }
+        let is_wanted = saving.is_wanted.clone();
+        let before = self.files.previous_save_thread.take();
+        let started = self
+            .files
+            .signal(io)
+            .and_then(|signal| Worker::start("saving", before, signal, work(target, syncs, is_wanted)));
+        match (started, &mut self.files.saving) {
+            (Ok(worker), Some(saving)) => saving.file = Some(worker),
+            (Err(error), Some(_)) => return self.saving_failed(io, &error.to_string()),
+            (_, None) => {}
+        }
+        self.write_snapshot();
+    }
+
+    /// Handles a snapshot chunk from a shard.
+    pub(in crate::control) fn save_chunk(&mut self, io: &mut ShardIo, chunk: Chunk) {
+        let Some(saving) = self.files.saving.as_mut().filter(|saving| saving.id == chunk.id) else { return };
+        if saving.snapshot.stage == Stage::Starting {
+            return saving.snapshot.defer_chunk(chunk);
+        }
+        saving.snapshot.chunk(chunk);
+        self.write_snapshot();
+        self.finish_snapshot(io);
+    }
+
+    fn write_snapshot(&mut self) {
+        let Some(Saving { snapshot, sink, file: Some(file), .. }) = &mut self.files.saving else { return };
+        while let Some(bytes) = snapshot.next_for(*sink) {
+            file.submit(Job::Write(bytes));
+        }
+    }
+
+    fn finish_snapshot(&mut self, io: &mut ShardIo) {
+        let Some(saving) = &mut self.files.saving else { return };
+        let Some(file) = &saving.file else { return };
+        let to = saving.snapshot.confirmed(saving.sink);
+        let mut granted = Vec::new();
+        saving.snapshot.release(to, |shard, bytes| granted.push((shard, bytes)));
+        if saving.snapshot.ends_at(to) && !std::mem::replace(&mut saving.is_finishing, true) {
+            file.submit(Job::Finish);
+        }
+        let id = saving.id;
+        granted.into_iter().for_each(|(shard, bytes)| self.grant_snapshot(io, id, shard, bytes));
+    }
+
+    /// Handles completions from the writer thread.
+    pub(super) fn on_snapshot_file(&mut self, io: &mut ShardIo) {
+        let done = match &self.files.saving {
+            Some(Saving { file: Some(file), .. }) => file.done(),
+            _ => return,
+        };
+        for done in done {
+            let Some(saving) = &mut self.files.saving else { return };
+            match done {
+                Done::Written(bytes) => {
+                    saving.snapshot.confirm(saving.sink, bytes);
+                    self.finish_snapshot(io);
+                }
+                Done::Finished(_) if saving.purpose == Purpose::Base => self.files.finish_base(),
+                Done::Finished(bytes) => {
+                    info!("DB saved on disk: {bytes} bytes");
+                    self.finish_save(io, Ok(()));
+                }
+                Done::Failed(error) => return self.saving_failed(io, &error),
+            }
+        }
+    }
+
+    /// Abandons the save after an error. The previous file stays.
+    #[cold]
+    pub(in crate::control) fn saving_failed(&mut self, io: &mut ShardIo, error: &str) {
+        self.abandon_saving(io, Failure::Broken(error.to_owned()));
+    }
+
+    /// Cancels the current save, if any.
+    pub(in crate::control) fn cancel_save(&mut self, io: &mut ShardIo, reason: &str) {
+        self.abandon_saving(io, Failure::Cancelled(reason.to_owned()));
+    }
+
+    fn abandon_saving(&mut self, io: &mut ShardIo, failure: Failure) {
+        let Some(saving) = &self.files.saving else { return };
+        let (id, error) = (saving.id, failure.text());
+        match saving.purpose {
+            _ if matches!(failure, Failure::Cancelled(_)) => {
+                info!("The save in progress was cancelled: {error}")
+            }
+            Purpose::Rdb | Purpose::Reload => warn!(
+                "Background saving error: {error}. Check that 'dir' is writable and has free space. The previous snapshot is unchanged."
+            ),
+            Purpose::Base => warn!(
+                "Background AOF rewrite terminated with error: {error}. The current append-only file stays in use. Check that 'dir' has free space."
+            ),
+        }
+        self.order_all(io, || Order::AbortSnapshot { id });
+        self.finish_save(io, Err(failure));
+    }
+
+    /// Finishes the save, successful or not.
+    pub(super) fn finish_save(&mut self, io: &mut ShardIo, result: Result<(), Failure>) {
+        let Some(mut saving) = self.files.saving.take() else { return };
+        saving.is_wanted.store(false, Ordering::Relaxed);
+        self.files.previous_save_thread = saving.file.take().map(Worker::end).or(self.files.previous_save_thread.take());
+        let took_s = saving.began.elapsed().as_secs();
+        let now_s = clock::unix_ms() / 1000;
+        let is_well = result.is_ok();
+        match saving.purpose {
+            Purpose::Base if matches!(result, Err(Failure::Cancelled(_))) => {
+                self.files.abandon_base();
+                self.on_aof_progress(io);
+            }
+            _ if matches!(result, Err(Failure::Cancelled(_))) => {}
+            Purpose::Rdb | Purpose::Reload => {
+                self.files.snapshot_is_stale = false;
+                self.record_save(io, saving.cut.as_ref().filter(|_| is_well).map(|cut| cut.changes), took_s);
+            }
+            Purpose::Base => {
+                if !is_well {
+                    self.files.abandon_base();
+                    if self.files.moving.take().is_some() {
+                        self.fail_log_waits(io);
+                    }
+                }
+                let stats = &mut self.files.stats;
+                stats.last_rewrite = Some((is_well, took_s));
+                stats.rewrites += 1;
+                stats.rewrite_failures = if is_well { 0 } else { stats.rewrite_failures + 1 };
+                self.files.rewrite_retry = Retry::after_rewrite(now_s, stats.rewrite_failures);
+                self.on_aof_progress(io);
+                if !is_well {
+                    self.on_final_base_failed(io);
+                }
+            }
+        }
+        if self.files.rewrites_only {
+            self.stop_aof(io, "the rewrite is over");
+            self.publish_disk_errors(io);
+            self.on_aof_progress(io);
+        }
+        let error = || Error::concat(&[b"ERR ", result.as_ref().err().map_or("", Failure::text).as_bytes()]);
+        let now_ms = self.primary.now_ms();
+        self.primary.machine.end_saving(now_ms);
+        self.run_primary_actions(io);
+        if saving.purpose == Purpose::Rdb && self.shutdown.as_ref().is_some_and(|ending| ending.saves) {
+            return self.on_final_snapshot(io, &result);
+        }
+        for answer in saving.answers {
+            match is_well {
+                true if saving.purpose == Purpose::Reload => self.reload(io, saving.path.clone(), answer),
+                true => answer.send(io, Ok(())),
+                false => answer.send(io, Err(error())),
+            }
+        }
+        if saving.purpose == Purpose::Reload && !is_well {
+            self.end_reloading(io);
+        }
+        // A caller that cancels a save is in the middle of a change, and may start a save of its own.
+        if !matches!(result, Err(Failure::Cancelled(_))) {
+            self.start_scheduled_save(io);
+        }
+    }
+
+    /// Records an attempt to write `dump.rdb`. `changes` is the change count that the file includes, or `None` on
+    /// failure.
+    pub(super) fn record_save(&mut self, io: &mut ShardIo, changes: Option<u64>, took_s: u64) {
+        let now_s = clock::unix_ms() / 1000;
+        self.files.stats.last_save = Some((changes.is_some(), took_s));
+        if let Some(changes) = changes {
+            self.files.stats.saves += 1;
+            self.shared.saved_changes.fetch_max(changes, Ordering::Relaxed);
+            self.shared.last_save_s.store(now_s, Ordering::Relaxed);
+        } else {
+            self.files.save_retry = Retry::after_save(now_s);
+        }
+        self.publish_disk_errors(io);
+    }
+}

@@ -1,0 +1,513 @@
+//! The primary's side of replication: a state machine for all links to replicas, without sockets or a clock.
+//!
+//! Events go in with the time, and actions come out; [`io`] connects it to the executor. After the events of a tick,
+//! one [`Primary::flush`] issues the sends.
+//!
+//! Invariants
+//! - An accepted replica gets either the stream from its own offset, or a whole snapshot and the stream from its cut.
+//!   There is never a gap.
+//! - All replicas get the same stream bytes and offsets.
+//! - A slow replica uses memory up to its output buffer limit and is then disconnected. Shards wait for a replica only
+//!   before producing the next part of a snapshot.
+//! - If this node is itself a replica, its replicas get the upstream primary's stream verbatim.
+//!
+//! Behaviour, names and texts follow Redis 7.2's replication.
+
+mod event;
+mod failover;
+mod full_sync;
+pub mod io;
+mod join;
+mod link;
+mod output_limit;
+mod saving;
+mod spool;
+#[cfg(test)]
+mod tests;
+mod wait;
+
+use std::collections::BTreeMap;
+
+use tracing::{info, warn};
+
+pub use event::{Action, Event, LinkId, Reason, ReplicaHandshake, Settings};
+use failover::{Failover, Successor};
+use link::{Link, Phase, ReplicaCommand};
+use wait::Waits;
+
+use crate::commands::replication::FailoverRequest;
+use crate::journal::log::LogBatch;
+use crate::journal::stream::{Follower, Stream};
+use crate::observe::replication::{BacklogStatus, Counters, ReplicaStatus};
+use crate::resp::Out;
+use crate::shard::control::WaitFor;
+use crate::snapshot::SnapshotHeader;
+use crate::snapshot::assembly::{Sink, Snapshot};
+
+/// A ping in the stream.
+const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
+/// A request in the stream for an immediate acknowledgement.
+const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
+
+/// The interval between keepalive newlines to waiting replicas.
+const KEEP_ALIVE_MS: u64 = 1000;
+
+/// This node's replication role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Primary,
+    /// Becoming a replica once all batches below `number` are merged.
+    Leaving {
+        number: u64,
+    },
+    /// A replica; `up` is whether the link to its own primary is up.
+    Replica {
+        up: bool,
+    },
+}
+
+pub struct Primary {
+    settings: Settings,
+    role: Role,
+    stream: Stream,
+    /// The followers of the stream: one for the slowest replica, one for the append-only file.
+    replicas_follower: Option<Follower>,
+    file_follower: Option<Follower>,
+    links: BTreeMap<LinkId, Link>,
+    snapshot: Option<Snapshot>,
+    /// The snapshot's sink, if it goes through a spool file.
+    spool_sink: Option<Sink>,
+    /// The snapshot's header, kept while batches before the cut are missing.
+    header: SnapshotHeader,
+    next_snapshot: u64,
+    waits: Waits,
+    /// The next flush asks the replicas to acknowledge.
+    wants_acks: bool,
+    counters: Counters,
+    /// The time since which there have been no replicas.
+    no_replicas_since_ms: u64,
+    pinged_ms: u64,
+    kept_alive_ms: u64,
+    /// The count last reported with [`Action::GoodReplicas`].
+    good_replicas: usize,
+    /// The shards are turning their logs off.
+    is_log_turning_off: bool,
+    /// The state of the snapshot for a file, if any.
+    saving: saving::Saving,
+    /// See [`Primary::saved_to`].
+    is_file_recoverable: bool,
+    /// The offset up to which the stream may be sent to replicas.
+    sendable: u64,
+    /// The node is shutting down, so nothing more is added to the stream.
+    is_shutting_down: bool,
+    /// Nothing is added to the stream for now, so that a replica can reach its end for a cluster failover.
+    pub is_paused: bool,
+    failover: Failover,
+    successor: Option<Successor>,
+    spare: Vec<Out>,
+    actions: Vec<Action>,
+}
+
+impl Primary {
+    /// Creates a primary without replicas, with replication ID `id`.
+    pub fn new(id: String, settings: Settings, now_ms: u64) -> Primary {
+        Primary {
+            stream: Stream::new(id, settings.backlog_bytes),
+            settings,
+            role: Role::Primary,
+            replicas_follower: None,
+            file_follower: None,
+            links: BTreeMap::new(),
+            snapshot: None,
+            spool_sink: None,
+            header: SnapshotHeader::default(),
+            next_snapshot: 1,
+            waits: Waits::default(),
+            wants_acks: false,
+            counters: Counters::default(),
+            no_replicas_since_ms: now_ms,
+            pinged_ms: now_ms,
+            kept_alive_ms: now_ms,
+            good_replicas: 0,
+            is_log_turning_off: false,
+            saving: saving::Saving::default(),
+            is_file_recoverable: false,
+            sendable: u64::MAX,
+            is_shutting_down: false,
+            is_paused: false,
+            failover: Failover::None,
+            successor: None,
+            spare: Vec::new(),
+            actions: Vec::new(),
+        }
+    }
+
+    /// Applies changed settings.
+    pub fn set_settings(&mut self, settings: Settings, now_ms: u64) {
+        self.stream.set_backlog_bytes(settings.backlog_bytes);
+        self.settings = settings;
+        // A new `min-replicas-max-lag` must apply to the very next write.
+        self.report_good_replicas(now_ms);
+    }
+
+    /// Returns the pending actions. Call it after each [`Primary::handle`] and [`Primary::flush`].
+    pub fn take_actions(&mut self) -> Vec<Action> {
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Keeps the buffer of a completed send for reuse.
+    pub fn recycle(&mut self, mut out: Out) {
+        const KEPT: usize = 16;
+        const KEPT_BYTES: usize = 1 << 20;
+        if self.spare.len() < KEPT && out.buf.capacity() <= KEPT_BYTES {
+            out.clear();
+            self.spare.push(out);
+        }
+    }
+
+    pub fn stream(&self) -> &Stream {
+        &self.stream
+    }
+
+    pub fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    pub fn backlog_status(&self) -> Option<BacklogStatus> {
+        self.stream.backlog().map(|backlog| BacklogStatus {
+            size: backlog.size(),
+            bytes: backlog.memory(),
+            first_offset: backlog.start() + 1,
+            length: backlog.histlen(),
+        })
+    }
+
+    pub fn replicas(&self, now_ms: u64, now_unix_ms: u64) -> Vec<ReplicaStatus> {
+        let end = self.stream.offset();
+        self.links
+            .values()
+            .filter(|link| link.phase != Phase::Leaving)
+            .map(|link| link.status(end, now_ms, now_unix_ms))
+            .collect()
+    }
+
+    /// Returns the memory held for lagging replicas beyond the configured backlog size.
+    pub fn replicas_bytes(&self) -> usize {
+        self.stream.bytes().map_or(0, |backlog| backlog.memory().saturating_sub(backlog.size() as usize))
+    }
+
+    /// CLIENT KILL: closes a link and returns whether it existed.
+    pub fn kill(&mut self, id: LinkId, now_ms: u64) -> bool {
+        let there = self.links.contains_key(&id);
+        self.close(id, Reason::Killed, now_ms);
+        there
+    }
+
+    /// Handles one event.
+    pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
+        match event {
+            Event::Joined { link, handshake } => self.join(link, *handshake, now_ms),
+            Event::Received { link, bytes } => self.received(link, bytes, now_ms),
+            Event::Sent { link, bytes } => self.sent(link, bytes, now_ms),
+            Event::Closed { link } => self.on_link_closed(link, now_ms),
+            Event::Log(batch) => self.log(batch, now_ms),
+            Event::Stream(bytes) => self.stream.append(bytes),
+            Event::Cut { snapshot, at, header } => self.cut(snapshot, at, header, now_ms),
+            Event::Chunk(chunk) => self.chunk(*chunk, now_ms),
+            Event::SnapshotOver { snapshot, error } => self.snapshot_over(snapshot, error, now_ms),
+            Event::SpoolWritten { spool, result } => self.spool_written(spool, result, now_ms),
+            Event::SpoolRead { spool, link, result } => self.spool_read(spool, link, result, now_ms),
+            Event::LogIsOff => {
+                self.is_log_turning_off = false;
+                self.start_snapshot(now_ms);
+            }
+            Event::Wait { who, replicas, place, target, deadline_ms } => {
+                self.wait(who, replicas, place, target, deadline_ms, now_ms);
+            }
+            Event::WaitOver { who } => self.waits.remove(who),
+            Event::Demoted { number } => self.demote(number, now_ms),
+            Event::Promoted => self.promoted(now_ms),
+            Event::Upstream { up } => self.upstream(up),
+            Event::NewHistory { id, offset } => {
+                self.drop_all(Reason::Resync, now_ms);
+                self.stream.adopt(id, offset);
+            }
+            Event::Continued { id, offset } => {
+                if self.stream.follow(&id, offset) {
+                    // Replicas learn the new ID when they reconnect, which needs only a partial resync.
+                    self.drop_all(Reason::Resync, now_ms);
+                }
+            }
+            Event::WritesPaused { number } => self.writes_paused(number, now_ms),
+            Event::FailoverAnswered { accepted } => self.failover_answered(accepted),
+            Event::Tick => self.tick(now_ms),
+        }
+    }
+
+    /// Issues the sends, after the events of a tick.
+    pub fn flush(&mut self, now_ms: u64) {
+        if self.may_add_to_stream() && std::mem::take(&mut self.wants_acks) {
+            self.stream.append(GETACK);
+        }
+        let merged = self.stream.take_merged();
+        if merged > 0 {
+            self.actions.push(Action::Merged { bytes: merged });
+        }
+        self.check_output_limits(now_ms);
+        self.send_all();
+        let needed = self.links.values().filter_map(|link| link.position).min();
+        self.stream.update_follower(&mut self.replicas_follower, needed);
+        self.stream.trim();
+    }
+
+    fn send_all(&mut self) {
+        let mut out = self.spare.pop().unwrap_or_default();
+        for link in self.links.values_mut() {
+            link.take(&self.stream, self.sendable, self.snapshot.as_ref(), &mut out);
+            if !out.is_empty() {
+                let next = self.spare.pop().unwrap_or_default();
+                self.actions.push(Action::Send { link: link.id, out: std::mem::replace(&mut out, next) });
+            }
+            if let Phase::File { spool, .. } = link.phase
+                && let Some((offset, len)) = link.next_file_read()
+            {
+                self.actions.push(Action::SpoolRead { spool, link: link.id, offset, len });
+            }
+        }
+        self.spare.push(out);
+    }
+
+    // The stream
+
+    fn log(&mut self, batch: Box<LogBatch>, now_ms: u64) {
+        if let Some(offset) = self.stream.push(batch) {
+            if self.saving.awaits_cut() {
+                self.actions.push(Action::SavedAt { offset });
+            } else {
+                self.begin_snapshot(offset, 0, now_ms);
+            }
+        }
+        self.resolve_waits();
+        self.finish_demotion();
+    }
+
+    fn demote(&mut self, number: u64, now_ms: u64) {
+        self.role = Role::Leaving { number };
+        // Replicas that are still syncing must retry once this node's data is settled.
+        self.drop_joining(now_ms);
+        for who in self.waits.clear() {
+            self.actions.push(Action::Answer { who, acknowledged: None });
+        }
+        self.finish_demotion();
+    }
+
+    fn finish_demotion(&mut self) {
+        if let Role::Leaving { number } = self.role
+            && self.stream.next_number() >= number
+        {
+            self.role = Role::Replica { up: false };
+            self.actions.push(Action::Demoted);
+        }
+    }
+
+    fn promoted(&mut self, now_ms: u64) {
+        self.role = Role::Primary;
+        self.stream.promote();
+        let history = self.stream.history();
+        if let Some((second, valid_to)) = history.second() {
+            info!(
+                "Setting secondary replication ID to {second}, valid up to offset: {valid_to}. New replication ID is {}",
+                history.id()
+            );
+        }
+        self.drop_all(Reason::Resync, now_ms);
+        self.no_replicas_since_ms = now_ms;
+        if let Some((link, mut handshake)) = self.successor.take() {
+            // The promotion is done, so drop the FAILOVER argument and admit it as an ordinary replica.
+            handshake.request = handshake.request.args().iter_from(0).take(3).collect();
+            self.join(link, handshake, now_ms);
+        }
+    }
+
+    fn upstream(&mut self, up: bool) {
+        if let Role::Replica { up: was } = &mut self.role {
+            *was = up;
+        }
+    }
+
+    // Links
+
+    fn received(&mut self, id: LinkId, bytes: &[u8], now_ms: u64) {
+        let Some(mut link) = self.links.remove(&id) else { return };
+        let mut bad = None;
+        link.received(bytes, now_ms, |link, said| match said {
+            ReplicaCommand::Alive => {
+                link.ack_ms = now_ms;
+                true
+            }
+            ReplicaCommand::Nothing => true,
+            ReplicaCommand::Ack { offset, fsynced } => {
+                link.ack = link.ack.max(offset);
+                link.fsynced = link.fsynced.max(fsynced.unwrap_or(0));
+                link.ack_ms = now_ms;
+                if link.phase == Phase::Loading {
+                    link.phase = Phase::Online;
+                }
+                true
+            }
+            ReplicaCommand::Unexpected(command) => {
+                bad = Some(format!("Replica generated a reply to command '{command}'"));
+                false
+            }
+            ReplicaCommand::ProtocolError(error) => {
+                bad = Some(format!("Protocol error from replica: {error}"));
+                false
+            }
+        });
+        self.links.insert(id, link);
+        if let Some(what) = bad {
+            warn!("{what}, disconnecting it: {}", self.display(id));
+            self.close(id, Reason::Protocol, now_ms);
+        }
+        self.answer_waits();
+    }
+
+    fn sent(&mut self, id: LinkId, bytes: usize, now_ms: u64) {
+        let Some(link) = self.links.get_mut(&id) else { return };
+        link.sent(bytes, now_ms);
+        self.counters.output_bytes += bytes as u64;
+        match link.phase {
+            Phase::Snapshot { .. } => self.snapshot_sent(now_ms),
+            Phase::File { .. } if link.has_sent_file() => self.file_sent(id, now_ms),
+            Phase::Leaving if link.is_drained() => self.close(id, Reason::Done, now_ms),
+            _ => {}
+        }
+    }
+
+    /// Returns a link's name for log lines.
+    pub fn display(&self, id: LinkId) -> String {
+        self.links.get(&id).map_or_else(|| format!("client id #{id}"), Link::display)
+    }
+
+    /// Closes a link from this side.
+    pub(in crate::control) fn close(&mut self, id: LinkId, reason: Reason, now_ms: u64) {
+        if self.links.contains_key(&id) {
+            self.actions.push(Action::Close { link: id, reason });
+            self.on_link_closed(id, now_ms);
+        }
+    }
+
+    /// Cleans up after a link has closed.
+    fn on_link_closed(&mut self, id: LinkId, now_ms: u64) {
+        self.successor.take_if(|(successor, _)| *successor == id);
+        let Some(link) = self.links.remove(&id) else { return };
+        if self.links.is_empty() {
+            self.stream.update_follower(&mut self.replicas_follower, None);
+            self.no_replicas_since_ms = now_ms;
+        }
+        if let Phase::File { spool, .. } = link.phase {
+            self.spool_left(spool);
+        }
+        self.on_snapshot_reader_closed(now_ms);
+        self.report_good_replicas(now_ms);
+        // A wait for all replicas may be satisfied by the remaining ones.
+        self.answer_waits();
+    }
+
+    fn drop_all(&mut self, reason: Reason, now_ms: u64) {
+        for id in self.links.keys().copied().collect::<Vec<_>>() {
+            self.close(id, reason.clone(), now_ms);
+        }
+    }
+
+    /// Closes the links that are not online yet.
+    fn drop_joining(&mut self, now_ms: u64) {
+        let apart = self.links.values().filter(|link| !link.is_online()).map(|link| link.id);
+        for id in apart.collect::<Vec<_>>() {
+            self.close(id, Reason::Resync, now_ms);
+        }
+    }
+
+    // Time
+
+    fn tick(&mut self, now_ms: u64) {
+        self.close_timed_out(now_ms);
+        if self.may_add_to_stream() && now_ms - self.pinged_ms >= self.settings.ping_period_s * 1000 {
+            self.pinged_ms = now_ms;
+            self.stream.append(PING);
+        }
+        if now_ms - self.kept_alive_ms >= KEEP_ALIVE_MS {
+            self.kept_alive_ms = now_ms;
+            self.keep_alive();
+        }
+        self.tend_failover(now_ms);
+        self.free_backlog(now_ms);
+        self.start_snapshot(now_ms);
+        self.expire_waits(now_ms);
+        self.report_good_replicas(now_ms);
+    }
+
+    /// Whether PING and GETACK may be appended. During a failover they would move the offset that a replica must reach.
+    fn may_add_to_stream(&self) -> bool {
+        let stands_still = self.failover != Failover::None || self.is_paused || self.is_shutting_down;
+        self.role == Role::Primary && !stands_still && !self.links.is_empty()
+    }
+
+    /// Sends keepalive newlines to waiting replicas. Online replicas get none, because every byte counts towards their
+    /// offset.
+    fn keep_alive(&mut self) {
+        for link in self.links.values_mut() {
+            if matches!(link.phase, Phase::Waiting { .. } | Phase::AwaitingSnapshot) {
+                link.keep_alive();
+            }
+        }
+    }
+
+    fn close_timed_out(&mut self, now_ms: u64) {
+        let timeout_ms = self.settings.timeout_s * 1000;
+        let mut late = Vec::new();
+        for link in self.links.values() {
+            let what = match link.phase {
+                Phase::Online | Phase::Loading if !link.uses_sync && now_ms - link.ack_ms > timeout_ms => "streaming sync",
+                Phase::Snapshot { .. } | Phase::File { .. }
+                    if link.is_sending() && now_ms - link.progress_ms > timeout_ms =>
+                {
+                    "full sync"
+                }
+                _ => continue,
+            };
+            late.push((link.id, what));
+        }
+        for (id, what) in late {
+            warn!("Disconnecting timedout replica ({what}): {}", self.display(id));
+            self.close(id, Reason::TimedOut, now_ms);
+        }
+    }
+
+    fn free_backlog(&mut self, now_ms: u64) {
+        let ttl_s = self.settings.backlog_ttl_s;
+        let idle = self.role == Role::Primary && self.links.is_empty() && self.snapshot.is_none();
+        if !idle
+            || ttl_s == 0
+            || self.stream.is_followed()
+            || self.stream.backlog().is_none()
+            || now_ms - self.no_replicas_since_ms <= ttl_s * 1000
+        {
+            return;
+        }
+        self.stream.free();
+        self.is_log_turning_off = true;
+        self.actions.push(Action::TurnLogOff);
+        info!("Replication backlog freed after {ttl_s} seconds without connected replicas.");
+    }
+
+    fn report_good_replicas(&mut self, now_ms: u64) {
+        let max_lag_s = self.settings.min_replicas_max_lag_s;
+        let good = self.links.values().filter(|link| link.is_online() && link.lag_s(now_ms) <= max_lag_s).count();
+        if good != self.good_replicas {
+            self.good_replicas = good;
+            self.actions.push(Action::GoodReplicas(good));
+        }
+    }
+}

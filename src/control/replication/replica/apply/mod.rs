@@ -1,0 +1,631 @@
+//! Dispatches the primary's stream to the shards: routing, ordering, and tracking of the applied offset.
+//!
+//! A unit is one command or one MULTI block. The virtual client is a connection-less client on shard 0 that runs the
+//! units that no single shard can.
+//!
+//! Invariants
+//! - Units on the same key reach their shard in stream order, and a MULTI block runs atomically.
+//! - A unit that spans several shards or has no key runs alone: it starts after all earlier units are answered, and no
+//!   later unit starts until it is done.
+//! - The applied offset never decreases, and everything before it is applied on every shard.
+//! - Unanswered units are bounded ([`IN_FLIGHT_UNITS`], [`IN_FLIGHT_BYTES`]). At the bound, nothing is taken from the
+//!   stream.
+//! - Only commands that a primary propagates are run ([`is_replicated`]). Any other command, or one that fails only
+//!   here, ends the stream ([`FollowError`]), because the data would diverge.
+//!
+//! Batches and bytes to apply go out through [`Applier::ready`], and answers come back. No sockets, no clock.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tracing::{error, warn};
+
+use super::stream::{Block, Stream, StreamError, Unit};
+use crate::commands::lookup::{CommandId, Commands};
+use crate::commands::sort::uses_pattern_keys;
+use crate::commands::traits::CombinedFlags;
+use crate::commands::{Command, Flags, Handler, Server, clipped, keys};
+use crate::observe::stats::CallResult;
+use crate::resp::{Args, OwnedArgs, Proto, write_command};
+use crate::runtime::SocketId;
+use crate::session::batch::{self, Batch, Origin};
+use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, SPARE_BUFFERS};
+use crate::shard::{Route, replay};
+use crate::slots::{self, SlotMap};
+
+/// The limit on commands that shards have not answered yet. At the limit, the stream pauses until half are answered.
+pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
+/// The limit on stream bytes that shards have not answered yet.
+pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
+/// The limit on bytes in one message to the virtual client.
+const APPLY_BYTES: usize = 1024 * 1024;
+/// The number of stream errors logged individually per second. Further errors are only counted.
+const ERRORS_LOGGED: u64 = 20;
+
+/// The pseudo socket that stream commands originate from. No real client has this ID.
+const STREAM_SOCKET: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
+
+/// Why a primary cannot be followed any further.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FollowError {
+    Stream(StreamError),
+    /// A command that this node does not know, or not with this number of arguments.
+    Unknown(String),
+    /// A command that a primary never propagates.
+    NotReplicated(String),
+    /// A command that failed on this node, with its error.
+    Failed {
+        command: String,
+        error: String,
+    },
+}
+
+impl std::fmt::Display for FollowError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            FollowError::Stream(error) => error.fmt(f),
+            FollowError::Unknown(command) => {
+                write!(
+                    f,
+                    "it has sent the command '{command}', which is not known here in this form or under this name"
+                )
+            }
+            FollowError::NotReplicated(command) => {
+                write!(f, "it has sent the command '{command}', which a primary never propagates to replicas")
+            }
+            FollowError::Failed { command, error } => {
+                write!(f, "its command '{command}' has failed here, where it should not: '{error}'")
+            }
+        }
+    }
+}
+
+impl FollowError {
+    /// Whether writes of the replica's own clients can have caused it. They cannot if a command or one of its arguments
+    /// is not understood.
+    pub fn may_depend_on_data(&self) -> bool {
+        matches!(self, FollowError::Failed { error, .. } if replay::may_depend_on_data(error.as_bytes()))
+    }
+}
+
+impl std::error::Error for FollowError {}
+
+impl From<StreamError> for FollowError {
+    fn from(error: StreamError) -> FollowError {
+        FollowError::Stream(error)
+    }
+}
+
+/// A message to post to the shards.
+pub enum Ready {
+    Batch(usize, Box<Batch>),
+    /// For the virtual client.
+    Apply(Vec<u8>),
+}
+
+/// A batch that is open or in flight.
+struct Outstanding {
+    /// The stream offset of its first unit.
+    start: u64,
+    /// The number of unanswered commands.
+    left: u32,
+    bytes: usize,
+}
+
+/// Why [`Applier::take`] has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// All available units have been taken.
+    Empty,
+    /// Taking can resume when answers arrive.
+    Busy,
+}
+
+/// The state of the virtual client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Alone {
+    No,
+    /// Running the units that begin at offset `start`.
+    Runs {
+        start: u64,
+    },
+}
+
+/// The shard that owns a command's keys, and the slot if there is only one key.
+#[derive(Clone, Copy)]
+struct KeyOwner {
+    shard: usize,
+    slot: Option<u16>,
+}
+
+/// Where a unit goes.
+enum Destination<S> {
+    /// To one shard.
+    Shard(S),
+    /// To the virtual client.
+    Alone,
+    /// An empty block.
+    Nowhere,
+}
+
+pub struct Applier {
+    commands: Arc<Commands>,
+    /// The route of each command, by ID. `None` if the command is not allowed in a stream.
+    routes: Vec<Option<Route>>,
+    slots: SlotMap,
+    /// No units are taken, because slots are about to move between shards.
+    pub is_paused: bool,
+    /// Each shard's open batch, with its number.
+    open: Vec<Option<(u32, Box<Batch>)>>,
+    /// Open and in-flight batches, in the order of their first units.
+    outstanding: VecDeque<Outstanding>,
+    /// The number of the first outstanding batch.
+    first_number: u32,
+    in_flight_units: usize,
+    in_flight_bytes: usize,
+    /// An in-flight limit was reached, and usage has not yet dropped to half.
+    full: bool,
+    alone: Alone,
+    // Batches are sent boxed.
+    #[allow(clippy::vec_box)]
+    spare: Vec<Box<Batch>>,
+    /// Messages to post, in order.
+    pub ready: VecDeque<Ready>,
+    /// Slot migration commands found in the stream. They are drained every tick.
+    pub migration_notes: Vec<OwnedArgs>,
+    /// The offset up to which units have been taken from the stream.
+    taken: u64,
+    /// The offset of a pending GETACK, to acknowledge once it is applied.
+    ack_at: Option<u64>,
+    /// The first failure since the last [`Applier::take_failure`].
+    failure: Option<FollowError>,
+    /// The total number of failed commands. The next two fields count failures since the last report.
+    pub errors: u64,
+    unlogged_errors: u64,
+    logged_errors: u64,
+}
+
+impl Applier {
+    pub fn new(commands: Arc<Commands>, slots: SlotMap) -> Applier {
+        let routes = routes(&commands);
+        Applier {
+            commands,
+            routes,
+            open: (0..slots.shard_count()).map(|_| None).collect(),
+            slots,
+            is_paused: false,
+            outstanding: VecDeque::new(),
+            first_number: 0,
+            in_flight_units: 0,
+            in_flight_bytes: 0,
+            full: false,
+            alone: Alone::No,
+            spare: Vec::new(),
+            ready: VecDeque::new(),
+            migration_notes: Vec::new(),
+            taken: 0,
+            ack_at: None,
+            failure: None,
+            errors: 0,
+            unlogged_errors: 0,
+            logged_errors: 0,
+        }
+    }
+
+    /// Returns the map from slots to shards.
+    pub fn slots(&self) -> &SlotMap {
+        &self.slots
+    }
+
+    /// Replaces the slot map. No batch may be outstanding.
+    pub fn set_slots(&mut self, slots: SlotMap) {
+        debug_assert!(self.is_idle());
+        self.open.resize_with(slots.shard_count(), || None);
+        self.slots = slots;
+    }
+
+    /// Restarts at `offset`, as after a full resync. No batch may be outstanding.
+    pub fn begin_at(&mut self, offset: u64) {
+        debug_assert!(self.is_idle());
+        self.taken = offset;
+        self.ack_at = None;
+    }
+
+    /// Drops a pending GETACK, because the link that requested it is gone.
+    pub fn forget_acknowledgement(&mut self) {
+        self.ack_at = None;
+    }
+
+    /// Returns the offset up to which everything is applied.
+    pub fn applied(&self) -> u64 {
+        match (self.alone, self.outstanding.front()) {
+            (Alone::Runs { start }, _) => start,
+            (Alone::No, Some(first)) => first.start,
+            (Alone::No, None) => self.taken,
+        }
+    }
+
+    /// Whether everything that was taken is applied.
+    pub fn is_idle(&self) -> bool {
+        self.outstanding.is_empty() && self.alone == Alone::No
+    }
+
+    /// Returns true, once, when the acknowledgement that the primary requested is due.
+    pub fn take_acknowledgement(&mut self) -> bool {
+        let due = self.ack_at.is_some_and(|at| at <= self.applied());
+        if due {
+            self.ack_at = None;
+        }
+        due
+    }
+
+    // Taking units
+
+    /// Takes as many units from the stream as possible, and flushes the open batches.
+    pub fn take(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
+        if self.is_paused {
+            return Ok(Stop::Busy);
+        }
+        let stop = self.take_units(stream);
+        self.migration_notes.append(&mut stream.migration_notes);
+        self.flush();
+        stop
+    }
+
+    fn take_units(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
+        while !self.full && self.alone == Alone::No {
+            let start = stream.offset();
+            match stream.unit()? {
+                None => return Ok(Stop::Empty),
+                Some(Unit::Nothing) => {}
+                Some(Unit::GetAck) => self.ack_at = Some(start),
+                Some(Unit::Command { args, database }) => match self.place(&args)? {
+                    Destination::Shard((home, command)) => self.push(start, home, command, &args, database),
+                    Destination::Alone => return self.take_alone(stream),
+                    Destination::Nowhere => {}
+                },
+                Some(Unit::Block(block)) => match self.place_block(block)? {
+                    Destination::Shard(shard) => self.push_block(start, shard, block),
+                    Destination::Alone => return self.take_alone(stream),
+                    Destination::Nowhere => {}
+                },
+            }
+            let bytes = stream.unit_bytes();
+            stream.consume();
+            self.taken = stream.offset();
+            if let Some(last) = self.outstanding.back_mut() {
+                // The unit may have gone to another batch, but only the total matters.
+                last.bytes += bytes;
+                self.in_flight_bytes += bytes;
+            }
+            self.full = self.in_flight_units >= IN_FLIGHT_UNITS || self.in_flight_bytes >= IN_FLIGHT_BYTES;
+        }
+        Ok(Stop::Busy)
+    }
+
+    /// Takes consecutive units that must run alone, once everything before them is applied.
+    fn take_alone(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
+        if !self.outstanding.is_empty() {
+            return Ok(Stop::Busy);
+        }
+        let start = stream.offset();
+        let mut bytes = Vec::new();
+        select(&mut bytes, stream.database());
+        let mut selected = stream.database();
+        // An error stops this loop, and is found again once everything before it is applied.
+        while bytes.len() < APPLY_BYTES
+            && let Ok(Some(unit)) = stream.unit()
+        {
+            match unit {
+                Unit::Nothing => {}
+                Unit::GetAck => self.ack_at = Some(stream.offset()),
+                Unit::Command { args, database } => match self.place(&args) {
+                    Ok(Destination::Alone) => write_alone(&mut bytes, &mut selected, &args, database),
+                    Ok(Destination::Nowhere) => {}
+                    Ok(Destination::Shard(_)) | Err(_) => break,
+                },
+                Unit::Block(block) => match self.place_block(block) {
+                    Ok(Destination::Alone) => {
+                        let before = selected;
+                        write_command(&mut bytes, 1, [&b"MULTI"[..]].into_iter());
+                        for (args, database) in block.commands() {
+                            write_alone(&mut bytes, &mut selected, &args, database);
+                        }
+                        write_command(&mut bytes, 1, [&b"EXEC"[..]].into_iter());
+                        if selected != before {
+                            // If the block is refused, for example for lack of memory, its SELECT has no effect.
+                            select(&mut bytes, selected);
+                        }
+                    }
+                    Ok(Destination::Nowhere) => {}
+                    Ok(Destination::Shard(_)) | Err(_) => break,
+                },
+            }
+            stream.consume();
+        }
+        self.taken = stream.offset();
+        self.alone = Alone::Runs { start };
+        self.ready.push_back(Ready::Apply(bytes));
+        Ok(Stop::Busy)
+    }
+
+    #[inline]
+    fn place(&self, args: &Args<'_>) -> Result<Destination<(KeyOwner, CommandId)>, FollowError> {
+        let id = self.find(args)?;
+        Ok(match self.key_owner(id, args) {
+            Some(home) => Destination::Shard((home, id)),
+            None => Destination::Alone,
+        })
+    }
+
+    /// Looks up a command from the primary, and refuses it unless a primary may propagate it.
+    #[inline]
+    fn find(&self, args: &Args<'_>) -> Result<CommandId, FollowError> {
+        match self.commands.lookup(args) {
+            Some(id) if self.routes[id.index()].is_some() && self.commands.get(id).accepts_arg_count(args.len()) => Ok(id),
+            found => Err(self.refuse(found, args)),
+        }
+    }
+
+    #[cold]
+    fn refuse(&self, found: Option<CommandId>, args: &Args<'_>) -> FollowError {
+        match found.filter(|id| self.commands.get(*id).accepts_arg_count(args.len())) {
+            Some(id) => FollowError::NotReplicated(self.commands.full_name(id).to_owned()),
+            None => FollowError::Unknown(clipped(args.get(0)).escape_ascii().to_string()),
+        }
+    }
+
+    /// Returns the shard that owns all keys of a command, if there is one.
+    #[inline]
+    fn key_owner(&self, id: CommandId, args: &Args<'_>) -> Option<KeyOwner> {
+        let of = |index: usize| self.slots.shard_of_key(args.get(index));
+        match self.routes[id.index()]? {
+            Route::Keyless => None,
+            Route::One(_) if self.slots.shard_count() == 1 => Some(KeyOwner { shard: 0, slot: None }),
+            Route::One(index) => {
+                let slot = slots::slot_of(args.get(index.into()));
+                Some(KeyOwner { shard: self.slots.shard_of(slot), slot: Some(slot) })
+            }
+            // The keys that it reads depend on the value's elements.
+            Route::Many if uses_pattern_keys(self.commands.get(id).name, args) => None,
+            Route::Many | Route::Blocking => {
+                let (mut first, mut several) = (None, false);
+                let found = keys::for_each_key(self.commands.get(id), args, |index| {
+                    several |= *first.get_or_insert(of(index)) != of(index);
+                });
+                // If the keys cannot be extracted, the command's handler rejects the arguments wherever it runs.
+                first.filter(|_| found.is_ok() && !several).map(|shard| KeyOwner { shard, slot: None })
+            }
+        }
+    }
+
+    /// Chooses the destination of a block from the keys of all its commands.
+    fn place_block(&self, block: Block<'_>) -> Result<Destination<usize>, FollowError> {
+        let (mut shard, mut several) = (None, false);
+        for (args, _) in block.commands() {
+            match self.key_owner(self.find(&args)?, &args) {
+                Some(home) => several |= *shard.get_or_insert(home.shard) != home.shard,
+                None => several = true,
+            }
+        }
+        Ok(match shard {
+            _ if several => Destination::Alone,
+            Some(shard) => Destination::Shard(shard),
+            None => Destination::Nowhere,
+        })
+    }
+
+    // Batches
+
+    #[inline]
+    fn push(&mut self, start: u64, KeyOwner { shard, slot }: KeyOwner, command: CommandId, args: &Args<'_>, database: u16) {
+        if self.open[shard].is_none() {
+            self.open_batch(start, shard);
+        }
+        let Some((number, batch)) = &mut self.open[shard] else { return };
+        batch.push(origin(*number, database), command, args, slot);
+        self.in_flight_units += 1;
+        let place = number.wrapping_sub(self.first_number) as usize;
+        self.outstanding[place].left += 1;
+        if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
+            self.close_batch(shard);
+        }
+    }
+
+    fn push_block(&mut self, start: u64, shard: usize, block: Block<'_>) {
+        self.close_batch(shard);
+        self.open_batch(start, shard);
+        let Some((number, batch)) = &mut self.open[shard] else { return };
+        for (args, database) in block.commands() {
+            // `place_block` has just looked it up.
+            if let Some(command) = self.commands.lookup(&args) {
+                batch.push(origin(*number, database), command, &args, None);
+            }
+        }
+        batch.block = Some(Box::new(batch::Block { watched: Vec::new(), verdict: batch::Verdict::Runs }));
+        let place = number.wrapping_sub(self.first_number) as usize;
+        self.outstanding[place].left = batch.requests.len() as u32;
+        self.in_flight_units += batch.requests.len();
+        self.close_batch(shard);
+    }
+
+    fn open_batch(&mut self, start: u64, shard: usize) {
+        let number = self.first_number.wrapping_add(self.outstanding.len() as u32);
+        self.outstanding.push_back(Outstanding { start, left: 0, bytes: 0 });
+        self.open[shard] = Some((number, self.spare.pop().unwrap_or_default()));
+    }
+
+    fn close_batch(&mut self, shard: usize) {
+        if let Some((_, batch)) = self.open[shard].take() {
+            self.ready.push_back(Ready::Batch(shard, batch));
+        }
+    }
+
+    fn flush(&mut self) {
+        for shard in 0..self.slots.shard_count() {
+            self.close_batch(shard);
+        }
+    }
+
+    // Answers
+
+    /// Handles a shard's answers. Commands that wait for locks are answered in a later batch.
+    pub fn on_answers(&mut self, batch: Box<Batch>) {
+        let mut answers = 0;
+        for (i, response) in batch.responses.iter().enumerate() {
+            answers += u32::from(!response.deferred);
+            if response.result != CallResult::Ok {
+                self.command_failed(&batch, i);
+            }
+        }
+        // All commands of a batch have its number.
+        if let Some(request) = batch.requests.first() {
+            let place = request.origin.sequence.wrapping_sub(self.first_number) as usize;
+            if let Some(outstanding) = self.outstanding.get_mut(place) {
+                outstanding.left = outstanding.left.saturating_sub(answers);
+                self.in_flight_units = self.in_flight_units.saturating_sub(answers as usize);
+            }
+        }
+        while let Some(first) = self.outstanding.front()
+            && first.left == 0
+        {
+            self.in_flight_bytes -= first.bytes;
+            self.first_number = self.first_number.wrapping_add(1);
+            self.outstanding.pop_front();
+        }
+        self.full &= self.in_flight_units > IN_FLIGHT_UNITS / 2 || self.in_flight_bytes > IN_FLIGHT_BYTES / 2;
+        if self.spare.len() < SPARE_BUFFERS
+            && let Some(batch) = batch.recycle()
+        {
+            self.spare.push(batch);
+        }
+    }
+
+    /// Gradually frees the spare buffers left by a burst. Call it several times per second.
+    pub fn shrink_spares(&mut self) {
+        self.spare.truncate(self.spare.len() / 2);
+    }
+
+    /// Records that the virtual client has executed all its units.
+    pub fn applied_alone(&mut self) {
+        self.alone = Alone::No;
+    }
+
+    #[cold]
+    fn command_failed(&mut self, batch: &Batch, index: usize) {
+        let start = if index == 0 { 0 } else { batch.responses[index - 1].end.bytes };
+        let reply = batch.replies.buf.get(start..batch.responses[index].end.bytes).unwrap_or_default();
+        let command = batch.requests[index].command;
+        let name = self.commands.full_name(command).to_owned();
+        self.failed(reply.trim_ascii().strip_prefix(b"-").unwrap_or(reply), &name);
+    }
+
+    /// Notes that a command of the primary has failed.
+    pub fn failed(&mut self, message: &[u8], command: &str) {
+        self.errors += 1;
+        // A replica with its own memory limit (`replica-ignore-maxmemory no`) keeps only what fits.
+        if !message.starts_with(b"OOM ") {
+            let error = message.escape_ascii().to_string();
+            let failure = FollowError::Failed { command: command.to_owned(), error };
+            // A failure that a writable replica tolerates must not hide one that it does not.
+            if self.failure.as_ref().is_none_or(|first| first.may_depend_on_data() && !failure.may_depend_on_data()) {
+                self.failure = Some(failure);
+            }
+        }
+        if self.logged_errors >= ERRORS_LOGGED {
+            self.unlogged_errors += 1;
+            return;
+        }
+        self.logged_errors += 1;
+        let message = String::from_utf8_lossy(message);
+        error!(
+            "== CRITICAL == This replica is sending an error to its master: '{message}' after processing the command '{command}'"
+        );
+    }
+
+    /// Takes the first failure since the last call. From that command on, the data differs from the primary's.
+    #[inline]
+    pub fn take_failure(&mut self) -> Option<FollowError> {
+        self.failure.take()
+    }
+
+    /// Logs the number of suppressed errors. Call it once per second.
+    pub fn report_errors(&mut self) {
+        self.logged_errors = 0;
+        let more = std::mem::take(&mut self.unlogged_errors);
+        if more > 0 {
+            warn!("{more} more commands from the master failed in the last second");
+        }
+    }
+}
+
+/// Builds the route table. Replicated commands other than data commands are keyless.
+fn routes(commands: &Commands) -> Vec<Option<Route>> {
+    let routes = Route::table(commands).into_iter().enumerate();
+    let of_streams = |(id, route): (usize, Route)| {
+        let command = commands.get(CommandId(id as u16));
+        let has_keys = matches!(command.handler, Handler::Data(_));
+        is_replicated(command).then_some(if has_keys { route } else { Route::Keyless })
+    };
+    routes.map(of_streams).collect()
+}
+
+/// Whether a primary propagates `command`: it changes data or publishes a message. A blocking command is propagated as
+/// its effect. [`Stream`] handles SELECT, PING, MULTI, EXEC and REPLCONF itself.
+fn is_replicated(command: &Command) -> bool {
+    match command.handler {
+        Handler::Data(_) => {
+            let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
+            changes && !command.flags.has(Flags::BLOCKING)
+        }
+        // Before Redis 5, scripts were propagated and logged verbatim.
+        Handler::Server(Server::Eval | Server::EvalSha | Server::Fcall | Server::Function) => {
+            CombinedFlags::of(command).may_propagate()
+        }
+        Handler::Server(Server::Script) => matches!(command.name, "load" | "flush"),
+        Handler::Server(Server::Cluster) => matches!(command.name, "setslot" | "flushslot"),
+        Handler::Server(server) => {
+            matches!(
+                server,
+                Server::FlushAll
+                    | Server::FlushDb
+                    | Server::SwapDb
+                    | Server::TrimSlots
+                    | Server::Publish
+                    | Server::Spublish
+            )
+        }
+        Handler::Container => false,
+    }
+}
+
+pub fn origin(number: u32, database: u16) -> Origin {
+    Origin {
+        socket: STREAM_SOCKET,
+        sequence: number,
+        database,
+        proto: Proto::Resp2,
+        touches: true,
+        tracks: false,
+        routing: Default::default(),
+        from_primary: true,
+        heavy: false,
+    }
+}
+
+/// Appends a command for the virtual client, preceded by a SELECT if `selected` is another database.
+fn write_alone(out: &mut Vec<u8>, selected: &mut u16, args: &Args<'_>, database: u16) {
+    if database != std::mem::replace(selected, database) {
+        select(out, database);
+    }
+    write_command(out, args.len(), args.iter_from(0));
+}
+
+fn select(out: &mut Vec<u8>, database: u16) {
+    let database = database.to_string();
+    let words: [&[u8]; 2] = [b"SELECT", database.as_bytes()];
+    write_command(out, words.len(), words.into_iter());
+}
+
+#[cfg(test)]
+mod tests;

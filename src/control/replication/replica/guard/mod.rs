@@ -1,0 +1,202 @@
+//! Protects a replica's data from a primary that has restarted empty.
+//!
+//! A full synchronisation is refused when all of this holds:
+//! - Sentinels or a cluster watch the node, so a failover can replace the primary
+//! - no command has named this primary since the replica was last in sync
+//! - the replica has keys that have not expired, and the snapshot has another replication ID
+//! - the offset has started over, or this process was in sync within [`RECENT_MS`]
+//! - the snapshot has no keys; or, as clients may have written since the restart, the replica was in sync within
+//!   [`RECENT_MS`], the offset has started over, and the snapshot has less than half of the replica's keys
+//!
+//! Invariants
+//! - a history that was refused stays refused, however many keys it gains, until a command orders the copy
+//! - a refusal asks for a failover only while that would discard at most [`RECENT_MS`] of the primary's writes
+//!
+//! The guard reads only the reply to PSYNC and the snapshot, so it works with any primary and needs no further
+//! permission there. It knows nothing about sockets, shards or the clock.
+
+use tracing::{info, warn};
+
+use super::link::{Position, RETRY_MS};
+use super::load::{LoadError, Loader};
+use crate::observe::replication::SyncRefusal;
+
+/// For this long after the replica was last in sync, a few keys on the primary count as writes since its restart.
+/// Later they may be all that matters, and the replica's data may be obsolete.
+pub const RECENT_MS: u64 = 300_000;
+/// A replica that has been in sync for this long without a Sentinel is no longer watched.
+pub const UNWATCHED_AFTER_MS: u64 = 60_000;
+/// How long a replica that starts from its files waits for Sentinels before it copies an empty primary. Sentinels
+/// reconnect every second.
+pub const SENTINEL_WAIT_MS: u64 = 5000;
+/// The pause between refused attempts doubles up to this, because each attempt costs the primary a snapshot.
+pub const MAX_PAUSE_MS: u64 = 60_000;
+
+/// A full synchronisation that is about to begin.
+pub struct Offer<'a> {
+    pub own: &'a Position,
+    pub own_keys: u64,
+    pub snapshot: &'a Position,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Verdict {
+    /// No objection so far. Final only when [`Guard::finish`] returns it.
+    Proceed,
+    /// Drop the snapshot and the connection, and connect again after the pause.
+    Decline { pause_ms: u64 },
+}
+
+#[derive(Default)]
+pub struct Guard {
+    /// A command has named the primary, and the replica has not been in sync since.
+    is_ordered: bool,
+    /// When Sentinels or a cluster last watched the node.
+    watched_ms: Option<u64>,
+    recent_until_ms: u64,
+    /// The data come from files, and the replica has not been in sync since.
+    is_restored: bool,
+    awaits_sentinels_until_ms: u64,
+    inspection: Option<Inspection>,
+    refusal: Option<Refusal>,
+}
+
+/// A suspect snapshot whose keys are being counted.
+struct Inspection {
+    id: String,
+    own_keys: u64,
+    /// The count stops at this number, which settles the verdict.
+    enough_keys: u64,
+    counter: Box<Loader>,
+}
+
+struct Refusal {
+    id: String,
+    pause_ms: u64,
+    fails_over_until_ms: u64,
+}
+
+impl Guard {
+    /// Records that the node starts from files last written `age_ms` ago.
+    pub fn restored(&mut self, age_ms: u64, now_ms: u64) {
+        self.recent_until_ms = (now_ms + RECENT_MS).saturating_sub(age_ms);
+        self.is_restored = true;
+    }
+
+    /// Records the start of a new link.
+    pub fn follow(&mut self, now_ms: u64) {
+        self.awaits_sentinels_until_ms = now_ms + SENTINEL_WAIT_MS;
+    }
+
+    /// Records that a command has named the primary, which is then copied whatever it holds. Returns whether that ends
+    /// a refusal.
+    pub fn order(&mut self) -> bool {
+        self.is_ordered = true;
+        self.inspection = None;
+        self.refusal.take().is_some()
+    }
+
+    /// Records that Sentinels or a cluster currently watch the node.
+    pub fn watched(&mut self, now_ms: u64) {
+        self.watched_ms = Some(now_ms);
+    }
+
+    /// Records that the replica is currently in sync with its primary.
+    pub fn in_sync(&mut self, now_ms: u64) {
+        // Sentinels that vanish together with the primary may come back, so they are forgotten only here.
+        let watched_ms = self.watched_ms.filter(|watched_ms| now_ms <= watched_ms + UNWATCHED_AFTER_MS);
+        *self = Guard { watched_ms, recent_until_ms: now_ms + RECENT_MS, ..Guard::default() };
+    }
+
+    pub fn refusal(&self, now_ms: u64) -> Option<SyncRefusal> {
+        let fails_over = now_ms <= self.refusal.as_ref()?.fails_over_until_ms;
+        Some(if fails_over { SyncRefusal::EmptyPrimary } else { SyncRefusal::Diverged })
+    }
+
+    /// Starts checking a snapshot. `offer` is `None` if either side has no history to compare.
+    pub fn begin(&mut self, offer: Option<Offer<'_>>, now_ms: u64) {
+        self.inspection = offer.and_then(|offer| self.inspect(&offer, now_ms));
+        if self.inspection.is_none() {
+            self.refusal = None;
+        }
+    }
+
+    fn inspect(&self, &Offer { own, own_keys, snapshot }: &Offer<'_>, now_ms: u64) -> Option<Inspection> {
+        let may_be_watched = self.watched_ms.is_some() || now_ms < self.awaits_sentinels_until_ms;
+        if self.is_ordered || !may_be_watched || own_keys == 0 || snapshot.id == own.id {
+            return None;
+        }
+        // Offsets never decrease along a history, even when its ID changes.
+        let has_started_over = snapshot.offset < own.offset || snapshot.offset == 0;
+        let is_recent = now_ms < self.recent_until_ms || self.refusal.is_some();
+        // The stream of a restarted primary can overtake a short stream. But if the replica has been away, it is more
+        // likely that the primary continued under a new ID and its clients deleted the keys.
+        let may_have_overtaken = is_recent && !self.is_restored || self.refusal.is_some();
+        if !has_started_over && !may_have_overtaken {
+            return None;
+        }
+        let tolerates_writes = has_started_over && is_recent && !self.has_refused(&snapshot.id);
+        let enough_keys = if tolerates_writes { own_keys.div_ceil(2) } else { 1 };
+        Some(Inspection { id: snapshot.id.clone(), own_keys, enough_keys, counter: Box::new(Loader::for_counting()) })
+    }
+
+    fn has_refused(&self, id: &str) -> bool {
+        self.refusal.as_ref().is_some_and(|refusal| refusal.id == id)
+    }
+
+    /// Takes the next bytes of the snapshot.
+    pub fn feed(&mut self, bytes: &[u8], now_ms: u64) -> Result<Verdict, LoadError> {
+        let Some(inspection) = &mut self.inspection else { return Ok(Verdict::Proceed) };
+        let keys = inspection.counter.count(bytes)?;
+        Ok(if keys < inspection.enough_keys { Verdict::Proceed } else { self.judge(keys, now_ms) })
+    }
+
+    /// Returns the final verdict once the whole snapshot has arrived.
+    pub fn finish(&mut self, now_ms: u64) -> Result<Verdict, LoadError> {
+        let Some(inspection) = &mut self.inspection else { return Ok(Verdict::Proceed) };
+        let keys = inspection.counter.finish()?.keys;
+        Ok(self.judge(keys, now_ms))
+    }
+
+    /// Stops checking an abandoned snapshot.
+    pub fn cancel(&mut self) {
+        self.inspection = None;
+    }
+
+    fn judge(&mut self, keys: u64, now_ms: u64) -> Verdict {
+        let Some(Inspection { id, own_keys, enough_keys, .. }) = self.inspection.take() else {
+            return Verdict::Proceed;
+        };
+        if keys >= enough_keys && !self.has_refused(&id) {
+            self.refusal = None;
+            return Verdict::Proceed;
+        }
+        if self.watched_ms.is_none() {
+            info!("The master has come back without its data. Waiting briefly for Sentinels before copying it.");
+            return Verdict::Decline { pause_ms: RETRY_MS };
+        }
+        let (pause_ms, fails_over_until_ms) = match &self.refusal {
+            None => (RETRY_MS, now_ms + RECENT_MS),
+            Some(before) if keys == 0 => (before.pause_ms * 2, now_ms + RECENT_MS),
+            Some(before) => (before.pause_ms * 2, before.fails_over_until_ms),
+        };
+        let pause_ms = pause_ms.min(MAX_PAUSE_MS);
+        let outlook = if now_ms <= fails_over_until_ms {
+            "A cluster and Basalt's Sentinels fail over by themselves. If no failover follows"
+        } else {
+            "The master has taken writes for too long for an automatic failover. Decide which data to keep"
+        };
+        warn!(
+            "Refusing to copy the master: it has come back with an unrelated history ({id}) and without its data, and \
+             this replica holds {own_keys} keys. {outlook}: to keep these keys, promote this replica (REPLICAOF NO \
+             ONE and point the other nodes at it, or CLUSTER FAILOVER FORCE); to discard them, repeat REPLICAOF or \
+             CLUSTER REPLICATE here."
+        );
+        self.refusal = Some(Refusal { id, pause_ms, fails_over_until_ms });
+        Verdict::Decline { pause_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests;

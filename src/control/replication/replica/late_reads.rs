@@ -1,0 +1,45 @@
+//! Delays reads on a replica until the shards have been given the part of the primary's stream that had already
+//! arrived.
+
+use crate::control::Replication;
+use crate::runtime::ExecutorId;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::orders::Order;
+use crate::shard::{Message, ShardIo};
+
+/// The requester of a delay.
+pub enum DelayedRequester {
+    /// The reads of this shard's clients.
+    Reads(ExecutorId),
+    /// All clients, which were paused while slots moved between shards.
+    SlotMove(Answer<()>),
+}
+
+/// The waiting requesters, each with the count of kernel entries at the time of its request.
+#[derive(Default)]
+pub struct LateReads(Vec<(DelayedRequester, u64)>);
+
+impl Replication {
+    pub fn on_late_reads(&mut self, io: &mut ShardIo, who: DelayedRequester) {
+        self.late_reads.0.push((who, io.counters.enters));
+        io.tick_again();
+    }
+
+    /// Releases the requesters for which the kernel has been polled since their request. Call it after posting the
+    /// tick's messages, so that the release follows the stream data.
+    pub(in crate::control) fn answer_late_reads(&mut self, io: &mut ShardIo) {
+        if self.late_reads.0.is_empty() {
+            return;
+        }
+        let enters = io.counters.enters;
+        for (who, _) in self.late_reads.0.extract_if(.., |(_, asked)| *asked < enters) {
+            match who {
+                DelayedRequester::Reads(shard) => io.post(shard, Message::order(Order::ReleaseLateReads)),
+                DelayedRequester::SlotMove(answer) => answer.send(io, ()),
+            }
+        }
+        if !self.late_reads.0.is_empty() {
+            io.tick_again();
+        }
+    }
+}

@@ -1,0 +1,680 @@
+//! The replica's link to its primary: connecting, handshake, snapshot transfer, streaming and reconnecting.
+//!
+//! Invariants
+//! - There is one connection at a time. All input belongs to it, and is ignored after `Action::Close`.
+//! - A partial resync is requested only from the position in `resume`, up to which all bytes are or will be applied.
+//! - A completely received snapshot outlives its connection. The next connection is made after it is installed.
+//! - Input that a call does not consume is presented again, together with the bytes that follow.
+//! - Every state that waits for the primary ends within `repl-timeout` if the primary is silent.
+//! - A stream that cannot be applied is not requested again, because it would fail again. Only a snapshot gets past it.
+//!   That is requested after a pause ([`REFUSED_PAUSE_MS`]), which grows as long as no stream outlasts the preceding
+//!   pause.
+//!
+//! No sockets, clock or threads: events come in with the time in milliseconds, and actions go out. The messages, their
+//! order and the log lines follow Redis 7.2 (replication.c), so any primary with that protocol works.
+
+use std::ops::Range;
+
+use tracing::{error, info, warn};
+
+use super::payload::{MARK_BYTES, Payload};
+use crate::observe::replication::LinkState;
+use crate::resp::write_command;
+
+/// The delay before the next attempt after a failure.
+pub const RETRY_MS: u64 = 1000;
+/// The delay before requesting a snapshot after a refused stream. It is long because a full sync is expensive for the
+/// primary.
+pub const REFUSED_PAUSE_MS: u64 = 60_000;
+/// The upper bound of the growing delay after a refused stream.
+pub const MAX_REFUSED_PAUSE_MS: u64 = 3_600_000;
+/// The interval between acknowledgements, and between keepalive newlines while loading.
+pub const ACK_INTERVAL_MS: u64 = 1000;
+/// The longest line that a primary may answer with. Redis's error lines are far shorter.
+const MAX_LINE_BYTES: usize = 16 * 1024;
+/// Length of a replication ID.
+const ID_BYTES: usize = 40;
+/// The highest initial offset accepted from a primary. Offsets are signed on the wire, and no stream is long enough to
+/// use up the remaining range.
+const MAX_FIRST_OFFSET: u64 = 1 << 62;
+
+/// A position in a history of writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position {
+    pub id: String,
+    /// Bytes of the stream up to here.
+    pub offset: u64,
+}
+
+/// The settings that the link uses.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    pub timeout_ms: u64,
+    /// `masteruser` and `masterauth`.
+    pub user: Vec<u8>,
+    pub password: Option<Vec<u8>>,
+    /// The port, and optionally the address, that this node announces to the primary.
+    pub listening_port: u16,
+    pub announce_ip: String,
+    /// Whether to accept a snapshot in the frame format.
+    pub frames: bool,
+    pub version: String,
+}
+
+/// An input to the link's state machine.
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// [`Action::Connect`] has succeeded.
+    Connected,
+    ConnectFailed(&'a str),
+    /// All received bytes not yet consumed. Not used while streaming or installing a snapshot: see
+    /// [`Link::record_activity`].
+    Input(&'a [u8]),
+    /// The connection has ended, with the error unless it was closed cleanly.
+    Ended(Option<&'a str>),
+    /// The periodic timer, about ten times per second. `applied` is the offset that may be acknowledged.
+    Tick {
+        applied: u64,
+    },
+    /// The snapshot is installed: the stream begins.
+    Installed,
+    /// The snapshot could not be loaded. The error is already logged.
+    Failed,
+    /// The snapshot is not wanted; the next attempt is made after the pause.
+    Declined {
+        pause_ms: u64,
+    },
+    /// The stream cannot be followed any further, for this reason.
+    Refused(&'a str),
+    /// Send the acknowledgement that the primary requested.
+    Acknowledge {
+        applied: u64,
+    },
+}
+
+/// An output of the link, for its driver to carry out.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Action {
+    Connect,
+    Send(Vec<u8>),
+    /// Close the connection if it is open, and discard received data that is not applied.
+    Close,
+    /// Close the connection, but finish loading the snapshot that it has delivered.
+    HangUp,
+    /// The primary continues the stream at `resume`, under `new_id` if its replication ID has changed.
+    Continue {
+        new_id: Option<String>,
+    },
+    /// A snapshot for this position will follow; `None` if the primary reported no position.
+    FullResync(Option<Position>),
+    /// The payload begins, with its size if known.
+    Begin {
+        size: Option<u64>,
+    },
+    /// This range of the input is payload.
+    Payload(Range<usize>),
+    /// The payload is complete. Answer with [`Event::Installed`] or [`Event::Failed`].
+    End,
+    /// The outcome of PSYNC with FAILOVER.
+    Failover {
+        accepted: bool,
+    },
+}
+
+/// An answer that the handshake waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Ping,
+    Auth,
+    /// A REPLCONF of this name, which may be refused.
+    Replconf(&'static str),
+    Psync,
+}
+
+enum State {
+    /// Waiting until `retry_ms` to connect.
+    Waiting {
+        retry_ms: u64,
+    },
+    Connecting,
+    /// The expected replies, in reverse order.
+    Handshake(Vec<Step>),
+    /// Waiting for the line that announces the payload.
+    Announcement,
+    Payload(Payload),
+    /// The payload is complete and is being loaded.
+    Installing {
+        size: Option<u64>,
+        received: u64,
+        is_connected: bool,
+    },
+    Stream,
+}
+
+/// The link to one primary.
+pub struct Link {
+    pub host: String,
+    pub port: u16,
+    pub settings: Settings,
+    /// The position for a partial resync: what this node has applied or has dispatched for applying. The owner updates
+    /// it while the link is down.
+    pub resume: Option<Position>,
+    /// The position of the incoming snapshot.
+    incoming: Option<Position>,
+    /// PSYNC asks the primary to take over from this node.
+    pub failover: bool,
+    /// The failover is not forced: the target has acknowledged every write, and must refuse if it has lost any since.
+    /// Redis and Valkey ignore the `SYNCED` argument that conveys this.
+    pub is_synced: bool,
+    /// When the link went down after it had been up.
+    pub down_since_ms: Option<u64>,
+    state: State,
+    /// The time of the last input or state change.
+    last_io_ms: u64,
+    last_ack_ms: u64,
+    /// The offset up to which the local append-only file is synced, if there is one.
+    pub saved_to: Option<u64>,
+    /// False for a primary without PSYNC, which is sent no offsets.
+    knows_positions: bool,
+    /// Why the last stream could not be applied. Cleared when a snapshot is installed.
+    pub refused: Option<String>,
+    /// The delay after the last refusal, and the time when the latest stream began.
+    refused_pause_ms: u64,
+    stream_since_ms: u64,
+}
+
+impl Link {
+    /// Creates a link that connects at the next tick.
+    pub fn new(host: String, port: u16, settings: Settings, resume: Option<Position>, now_ms: u64) -> Link {
+        Link {
+            host,
+            port,
+            settings,
+            resume,
+            incoming: None,
+            failover: false,
+            is_synced: false,
+            down_since_ms: None,
+            state: State::Waiting { retry_ms: now_ms },
+            last_io_ms: now_ms,
+            saved_to: None,
+            last_ack_ms: now_ms,
+            knows_positions: true,
+            refused: None,
+            refused_pause_ms: 0,
+            stream_since_ms: now_ms,
+        }
+    }
+
+    /// Returns the state that ROLE reports.
+    pub fn state(&self) -> LinkState {
+        match self.state {
+            State::Waiting { .. } => LinkState::Connect,
+            State::Connecting => LinkState::Connecting,
+            State::Handshake(_) => LinkState::Handshake,
+            State::Announcement | State::Payload(_) | State::Installing { .. } => LinkState::Sync,
+            State::Stream => LinkState::Connected,
+        }
+    }
+
+    /// Whether received bytes must be passed as [`Event::Input`].
+    pub fn takes_input(&self) -> bool {
+        matches!(self.state, State::Handshake(_) | State::Announcement | State::Payload(_))
+    }
+
+    pub fn is_streaming(&self) -> bool {
+        matches!(self.state, State::Stream)
+    }
+
+    pub fn last_io_ms(&self) -> u64 {
+        self.last_io_ms
+    }
+
+    /// Returns an incoming snapshot's size and the bytes received. The size is -1 before the announcement, and 0 if the
+    /// announcement has none.
+    pub fn sync_progress(&self) -> Option<(i64, u64)> {
+        let (size, received) = match &self.state {
+            State::Announcement => return Some((-1, 0)),
+            State::Payload(payload) => (payload.size, payload.received),
+            State::Installing { size, received, .. } => (*size, *received),
+            _ => return None,
+        };
+        Some((size.map_or(0, |size| i64::try_from(size).unwrap_or(i64::MAX)), received))
+    }
+
+    /// Resets the timeout, because stream data has arrived or this node has not been reading.
+    #[inline]
+    pub fn record_activity(&mut self, now_ms: u64) {
+        self.last_io_ms = now_ms;
+    }
+
+    /// Handles one event. Returns the number of input bytes consumed.
+    pub fn handle(&mut self, event: Event<'_>, now_ms: u64, actions: &mut Vec<Action>) -> usize {
+        match event {
+            Event::Connected if matches!(self.state, State::Connecting) => {
+                info!("Non blocking connect for SYNC fired the event.");
+                actions.push(send(&[b"PING"]));
+                self.enter(State::Handshake(vec![Step::Ping]), now_ms);
+            }
+            Event::ConnectFailed(error) if matches!(self.state, State::Connecting) => {
+                warn!("Error condition on socket for SYNC: {error}");
+                self.fail_attempt(now_ms, actions);
+            }
+            Event::Input(input) => return self.input(input, now_ms, actions),
+            Event::Ended(reason) => self.ended(reason, now_ms, actions),
+            Event::Tick { applied } => self.tick(applied, now_ms, actions),
+            Event::Installed => self.installed(now_ms, actions),
+            Event::Failed => self.fail_attempt(now_ms, actions),
+            Event::Declined { pause_ms } => {
+                self.fail_attempt(now_ms, actions);
+                self.enter(State::Waiting { retry_ms: now_ms + pause_ms }, now_ms);
+            }
+            Event::Refused(reason) => self.refuse(reason, now_ms, actions),
+            Event::Acknowledge { applied } if self.is_streaming() => self.acknowledge(applied, now_ms, actions),
+            // Stale events from a connection that has been closed.
+            Event::Connected | Event::ConnectFailed(_) | Event::Acknowledge { .. } => {}
+        }
+        0
+    }
+
+    /// Cuts the pause before the next attempt short.
+    pub fn retry_now(&mut self, now_ms: u64) {
+        if let State::Waiting { retry_ms } = &mut self.state {
+            *retry_ms = now_ms;
+        }
+    }
+
+    fn installed(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        let State::Installing { is_connected, .. } = self.state else { return };
+        info!("MASTER <-> REPLICA sync: Finished with success");
+        self.refused = None;
+        self.begin_stream(now_ms);
+        self.resume = self.incoming.take();
+        if is_connected {
+            // The first acknowledgement puts this replica online on the primary.
+            let offset = self.resume.as_ref().map_or(0, |position| position.offset);
+            self.acknowledge(offset, now_ms, actions);
+        } else {
+            self.on_link_lost(now_ms, actions);
+        }
+    }
+
+    fn enter(&mut self, state: State, now_ms: u64) {
+        self.state = state;
+        self.last_io_ms = now_ms;
+    }
+
+    fn begin_stream(&mut self, now_ms: u64) {
+        self.stream_since_ms = now_ms;
+        self.enter(State::Stream, now_ms);
+    }
+
+    /// Returns the position from which to request a partial resync, if any.
+    fn position(&self) -> Option<&Position> {
+        self.resume.as_ref().filter(|_| self.refused.is_none())
+    }
+
+    // Time
+
+    fn tick(&mut self, applied: u64, now_ms: u64, actions: &mut Vec<Action>) {
+        let silent = now_ms.saturating_sub(self.last_io_ms) > self.settings.timeout_ms;
+        match &self.state {
+            State::Waiting { retry_ms } if now_ms >= *retry_ms => self.connect(now_ms, actions),
+            State::Waiting { .. } => {}
+            State::Connecting | State::Handshake(_) if silent => {
+                warn!("Timeout connecting to the MASTER...");
+                self.fail_attempt(now_ms, actions);
+            }
+            State::Announcement | State::Payload(_) if silent => {
+                warn!(
+                    "Timeout receiving bulk data from MASTER... If the problem persists try to set the 'repl-timeout' parameter to a larger value."
+                );
+                self.fail_attempt(now_ms, actions);
+            }
+            State::Stream if silent => {
+                warn!("MASTER timeout: no data nor PING received...");
+                self.on_link_lost(now_ms, actions);
+            }
+            State::Connecting | State::Handshake(_) | State::Announcement => {}
+            State::Payload(_) | State::Installing { is_connected: true, .. } if self.ack_is_due(now_ms) => {
+                // A newline shows the primary that this replica is alive while it loads.
+                self.last_ack_ms = now_ms;
+                actions.push(Action::Send(b"\n".to_vec()));
+            }
+            State::Payload(_) | State::Installing { .. } => {}
+            State::Stream if self.ack_is_due(now_ms) => self.acknowledge(applied, now_ms, actions),
+            State::Stream => {}
+        }
+    }
+
+    fn ack_is_due(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.last_ack_ms) >= ACK_INTERVAL_MS
+    }
+
+    fn acknowledge(&mut self, applied: u64, now_ms: u64, actions: &mut Vec<Action>) {
+        self.last_ack_ms = now_ms;
+        if self.knows_positions {
+            let applied = applied.to_string();
+            match self.saved_to.map(|offset| offset.to_string()) {
+                Some(saved) => {
+                    actions.push(send(&[b"REPLCONF", b"ACK", applied.as_bytes(), b"FACK", saved.as_bytes()]));
+                }
+                None => actions.push(send(&[b"REPLCONF", b"ACK", applied.as_bytes()])),
+            }
+        }
+    }
+
+    fn connect(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        info!("Connecting to MASTER {}:{}", self.host, self.port);
+        info!("MASTER <-> REPLICA sync started");
+        self.enter(State::Connecting, now_ms);
+        actions.push(Action::Connect);
+    }
+
+    // Disconnection
+
+    fn ended(&mut self, reason: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
+        let reason = reason.unwrap_or("connection lost");
+        match &mut self.state {
+            State::Waiting { .. } => {}
+            State::Connecting | State::Handshake(_) => {
+                warn!("Master did not respond to command during SYNC handshake: {reason}");
+                self.fail_attempt(now_ms, actions);
+            }
+            State::Installing { is_connected, .. } => {
+                warn!("Connection with master lost: {reason}. Its snapshot has arrived whole, and loading continues.");
+                *is_connected = false;
+                actions.push(Action::HangUp);
+            }
+            State::Announcement | State::Payload(_) => {
+                warn!("I/O error trying to sync with MASTER: {reason}");
+                self.fail_attempt(now_ms, actions);
+            }
+            State::Stream => self.on_link_lost(now_ms, actions),
+        }
+    }
+
+    /// Ends a failed attempt and schedules the next one.
+    fn fail_attempt(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        if matches!(self.state, State::Waiting { .. }) {
+            return;
+        }
+        if self.is_streaming() {
+            self.down_since_ms = Some(now_ms);
+        }
+        if matches!(&self.state, State::Handshake(steps) if steps.contains(&Step::Psync)) {
+            self.refuse_failover(actions);
+        }
+        actions.push(Action::Close);
+        self.enter(State::Waiting { retry_ms: now_ms + RETRY_MS }, now_ms);
+    }
+
+    /// Closes a stream that cannot be applied and schedules a full sync.
+    fn refuse(&mut self, reason: &str, now_ms: u64, actions: &mut Vec<Action>) {
+        let waits = matches!(self.state, State::Waiting { .. }) && self.refused.is_some();
+        if waits || matches!(self.state, State::Announcement | State::Payload(_) | State::Installing { .. }) {
+            return; // a snapshot is already arriving or scheduled
+        }
+        let lasted_ms = now_ms.saturating_sub(self.stream_since_ms);
+        let longer_ms = if lasted_ms > self.refused_pause_ms { 0 } else { self.refused_pause_ms * 2 };
+        self.refused_pause_ms = longer_ms.clamp(REFUSED_PAUSE_MS, MAX_REFUSED_PAUSE_MS);
+        error!(
+            "The master cannot be followed any further: {reason}. The link is closed, so that the data cannot diverge unnoticed. In {} seconds a full \
+             synchronization will be tried, which includes the command's effect. If this recurs, keep clients from using the command, or upgrade this \
+             node.",
+            self.refused_pause_ms / 1000
+        );
+        self.refused = Some(reason.to_owned());
+        self.fail_attempt(now_ms, actions);
+        self.enter(State::Waiting { retry_ms: now_ms + self.refused_pause_ms }, now_ms);
+    }
+
+    fn refuse_failover(&mut self, actions: &mut Vec<Action>) {
+        if std::mem::take(&mut self.failover) {
+            actions.push(Action::Failover { accepted: false });
+        }
+    }
+
+    /// Handles the loss of an established link. Reconnects at once, before the primary's backlog moves on.
+    fn on_link_lost(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        warn!("Connection with master lost.");
+        info!("Caching the disconnected master state.");
+        self.down_since_ms = Some(now_ms);
+        actions.push(Action::Close);
+        self.connect(now_ms, actions);
+    }
+
+    // Input
+
+    fn input(&mut self, input: &[u8], now_ms: u64, actions: &mut Vec<Action>) -> usize {
+        self.last_io_ms = now_ms;
+        let mut consumed = 0;
+        loop {
+            let rest = &input[consumed..];
+            match &mut self.state {
+                State::Payload(payload) => {
+                    let taken = payload.take(rest);
+                    if taken.payload > 0 {
+                        actions.push(Action::Payload(consumed..consumed + taken.payload));
+                    }
+                    if taken.ended {
+                        let (size, received) = (payload.size, payload.received);
+                        actions.push(Action::End);
+                        self.enter(State::Installing { size, received, is_connected: true }, now_ms);
+                    }
+                    return consumed + taken.consumed;
+                }
+                State::Handshake(_) | State::Announcement => {}
+                // The remaining input belongs to the stream or is discarded.
+                State::Waiting { .. } | State::Connecting | State::Installing { .. } | State::Stream => {
+                    return consumed;
+                }
+            }
+            let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
+                if rest.len() > MAX_LINE_BYTES {
+                    warn!("Bad protocol from MASTER: an answer of more than {MAX_LINE_BYTES} bytes without a line end");
+                    self.fail_attempt(now_ms, actions);
+                }
+                return consumed;
+            };
+            let line = rest[..end].strip_suffix(b"\r").unwrap_or(&rest[..end]);
+            consumed += end + 1;
+            // An empty line is only a keepalive.
+            if !line.is_empty() {
+                self.line(line, now_ms, actions);
+            }
+        }
+    }
+
+    fn line(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
+        match &mut self.state {
+            State::Announcement => self.announcement(line, now_ms, actions),
+            State::Handshake(steps) => {
+                let Some(step) = steps.pop() else { return };
+                self.answer(step, line, now_ms, actions);
+            }
+            _ => {}
+        }
+    }
+
+    fn answer(&mut self, step: Step, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
+        let text = String::from_utf8_lossy(line);
+        match step {
+            Step::Ping => {
+                // An authentication error also shows that the primary is alive.
+                let fine = ["+", "-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
+                if !fine.iter().any(|start| text.starts_with(start)) {
+                    warn!("Error reply to PING from master: '{text}'");
+                    return self.fail_attempt(now_ms, actions);
+                }
+                info!("Master replied to PING, replication can continue...");
+                self.send_handshake(now_ms, actions);
+            }
+            Step::Auth if line[0] == b'-' => {
+                warn!("Unable to AUTH to MASTER: {text}");
+                self.fail_attempt(now_ms, actions);
+            }
+            Step::Auth => {}
+            Step::Replconf(name) => {
+                if line[0] == b'-' {
+                    info!("(Non critical) Master does not understand REPLCONF {name}: {text}");
+                }
+                if matches!(&self.state, State::Handshake(steps) if steps.is_empty()) {
+                    self.send_psync(now_ms, actions);
+                }
+            }
+            Step::Psync => self.answer_to_psync(&text, now_ms, actions),
+        }
+    }
+
+    /// Sends AUTH and the REPLCONF commands with this node's address and capabilities.
+    fn send_handshake(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        let settings = &self.settings;
+        let mut out = Vec::new();
+        let mut steps = Vec::new();
+        let mut enqueue = |step: Step, words: &[&[u8]]| {
+            write_command(&mut out, words.len(), words.iter().copied());
+            steps.push(step);
+        };
+        match &settings.password {
+            Some(password) if settings.user.is_empty() => enqueue(Step::Auth, &[b"AUTH", password]),
+            Some(password) => enqueue(Step::Auth, &[b"AUTH", &settings.user, password]),
+            None => {}
+        }
+        let port = settings.listening_port.to_string();
+        enqueue(Step::Replconf("listening-port"), &[b"REPLCONF", b"listening-port", port.as_bytes()]);
+        if !settings.announce_ip.is_empty() {
+            enqueue(Step::Replconf("ip-address"), &[b"REPLCONF", b"ip-address", settings.announce_ip.as_bytes()]);
+        }
+        let capabilities: [&[u8]; 7] = [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", b"basalt-frames"];
+        enqueue(Step::Replconf("capa"), &capabilities[..if settings.frames { 7 } else { 5 }]);
+        enqueue(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);
+        actions.push(Action::Send(out));
+        steps.reverse();
+        self.enter(State::Handshake(steps), now_ms);
+    }
+
+    /// Sends PSYNC.
+    fn send_psync(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+        let offset;
+        let mut words: Vec<&[u8]> = match self.position() {
+            Some(position) => {
+                // The number of the first missing byte, counted from 1.
+                offset = (position.offset + 1).to_string();
+                info!("Trying a partial resynchronization (request {}:{offset}).", position.id);
+                vec![b"PSYNC", position.id.as_bytes(), offset.as_bytes()]
+            }
+            None => {
+                info!("Partial resynchronization not possible (no cached master)");
+                vec![b"PSYNC", b"?", b"-1"]
+            }
+        };
+        if self.failover {
+            words.push(b"FAILOVER");
+            words.extend(self.is_synced.then_some(&b"SYNCED"[..]));
+        }
+        actions.push(send(&words));
+        self.enter(State::Handshake(vec![Step::Psync]), now_ms);
+    }
+
+    fn answer_to_psync(&mut self, text: &str, now_ms: u64, actions: &mut Vec<Action>) {
+        let mut words = text.split_ascii_whitespace();
+        let accepted = match words.next() {
+            Some("+FULLRESYNC") => {
+                self.full_resync(words.next(), words.next(), now_ms, actions);
+                true
+            }
+            Some("+CONTINUE") if self.position().is_some() => {
+                self.continue_at(words.next(), now_ms, actions);
+                true
+            }
+            _ => false,
+        };
+        if std::mem::take(&mut self.failover) {
+            actions.push(Action::Failover { accepted });
+        }
+        if accepted {
+            return;
+        }
+        if text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {
+            info!("Master is currently unable to PSYNC but should be in the future: {text}");
+            return self.fail_attempt(now_ms, actions);
+        }
+        if text.starts_with("-ERR") {
+            info!("Master does not support PSYNC or is in error state (reply: {text})");
+        } else {
+            warn!("Unexpected reply to PSYNC from master: {text}");
+        }
+        info!("Retrying with SYNC...");
+        actions.push(Action::Send(b"SYNC\r\n".to_vec()));
+        self.await_snapshot(None, now_ms, actions);
+    }
+
+    fn full_resync(&mut self, id: Option<&str>, offset: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
+        let id = id.filter(|id| id.len() == ID_BYTES);
+        let offset = offset.and_then(|offset| offset.parse().ok()).filter(|offset| *offset <= MAX_FIRST_OFFSET);
+        let position = id.zip(offset).map(|(id, offset)| Position { id: id.to_owned(), offset });
+        match &position {
+            Some(Position { id, offset }) => info!("Full resync from master: {id}:{offset}"),
+            None => warn!("Master replied with wrong +FULLRESYNC syntax."),
+        }
+        self.await_snapshot(position, now_ms, actions);
+    }
+
+    fn await_snapshot(&mut self, position: Option<Position>, now_ms: u64, actions: &mut Vec<Action>) {
+        self.knows_positions = position.is_some();
+        self.incoming.clone_from(&position);
+        actions.push(Action::FullResync(position));
+        self.enter(State::Announcement, now_ms);
+    }
+
+    fn continue_at(&mut self, id: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
+        info!("Successful partial resynchronization with master.");
+        let old = self.resume.as_ref().map(|position| position.id.as_str());
+        let new_id = id.filter(|id| id.len() == ID_BYTES && Some(*id) != old).map(str::to_owned);
+        if let Some(id) = &new_id {
+            info!("Master replication ID changed to {id}");
+        }
+        info!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
+        self.knows_positions = true;
+        if let (Some(id), Some(position)) = (&new_id, &mut self.resume) {
+            position.id.clone_from(id);
+        }
+        actions.push(Action::Continue { new_id });
+        self.begin_stream(now_ms);
+        self.last_ack_ms = now_ms;
+    }
+
+    /// Parses the line that precedes the payload.
+    fn announcement(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
+        let text = String::from_utf8_lossy(line);
+        let payload = match line {
+            [b'-', ..] => {
+                warn!("MASTER aborted replication with an error: {}", &text[1..]);
+                return self.fail_attempt(now_ms, actions);
+            }
+            [b'$', b'E', b'O', b'F', b':', mark @ ..] => {
+                mark.first_chunk::<MARK_BYTES>().map(|mark| Payload::until_mark(*mark))
+            }
+            [b'$', ..] => text[1..].parse().ok().map(Payload::of_length),
+            _ => None,
+        };
+        let Some(payload) = payload else {
+            warn!(
+                "Bad protocol from MASTER, the first byte is not '$' (we received '{text}'), are you sure the host and port are right?"
+            );
+            return self.fail_attempt(now_ms, actions);
+        };
+        actions.push(Action::Begin { size: payload.size });
+        self.enter(State::Payload(payload), now_ms);
+    }
+}
+
+fn send(words: &[&[u8]]) -> Action {
+    let mut out = Vec::new();
+    write_command(&mut out, words.len(), words.iter().copied());
+    Action::Send(out)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,378 @@
+//! Parses an incoming snapshot and distributes its records to the shards.
+//!
+//! Invariants
+//! - Every record goes to the shard that owns its key. Consecutive records of one database are sent together.
+//! - Bytes that the shards have not loaded yet are bounded by [`IN_FLIGHT_BYTES`] plus one call of [`Loader::feed`].
+//!   The caller checks [`Loader::is_full`] first.
+//! - A snapshot is complete only when [`Loader::finish`] succeeds: the end mark was reached and the checksum is right.
+//!
+//! The first byte identifies the format: an RDB stream, or Basalt's frames, which are forwarded without decoding.
+//!
+//! No sockets, files or clock.
+
+use std::collections::VecDeque;
+
+use tracing::info;
+
+use crate::journal::history::{ID_LEN, MAX_OFFSET};
+use crate::rdb::frame::{Frame, FrameItem, FrameReader, decode_frame};
+use crate::rdb::{Error, Item, Reader, Reason, Record};
+use crate::shard::limits::MAX_STRING_BYTES;
+use crate::shard::loading::{LIBRARIES_SHARD, Parcel};
+use crate::slots;
+use crate::slots::SlotMap;
+
+/// The limit on record bytes that the shards have not loaded yet.
+pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
+/// The size at which a shard's records are sent as one parcel.
+const PARCEL_BYTES: usize = 128 * 1024;
+
+/// The first byte of the frame format.
+const FRAMES_FIRST_BYTE: u8 = b'B';
+
+/// The replication stream position at which a snapshot was taken.
+#[derive(Clone, Debug)]
+pub struct SnapshotPosition {
+    pub id: String,
+    pub offset: u64,
+    /// The stream's selected database at that position.
+    pub db: u16,
+}
+
+/// Why a snapshot cannot be loaded.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LoadError {
+    /// The bytes are malformed.
+    Damaged(Error),
+    /// The snapshot has keys in a database that this node does not have.
+    NoSuchDatabase { database: u64, offset: u64 },
+    /// Bytes follow the end of the snapshot.
+    Trailing { offset: u64 },
+}
+
+impl std::fmt::Display for LoadError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            LoadError::Damaged(error) => error.fmt(f),
+            LoadError::NoSuchDatabase { database, offset } => {
+                write!(f, "at byte {offset}: database {database} is beyond what 'databases' allows; raise it")
+            }
+            LoadError::Trailing { offset } => {
+                write!(f, "at byte {offset}: unexpected bytes follow the end of the data")
+            }
+        }
+    }
+}
+
+impl std::error::Error for LoadError {}
+
+impl From<Error> for LoadError {
+    fn from(error: Error) -> LoadError {
+        LoadError::Damaged(error)
+    }
+}
+
+/// Records for one shard that have not been sent yet.
+#[derive(Default)]
+struct Run {
+    database: u16,
+    bytes: Vec<u8>,
+    /// The snapshot offset of the first record.
+    offset: u64,
+}
+
+/// Facts about a complete snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The selected database of the stream that follows the snapshot.
+    pub stream_database: u16,
+    pub keys: u64,
+}
+
+enum SnapshotReader {
+    Unknown,
+    Rdb(Box<Reader>),
+    Frames(FrameReader),
+}
+
+pub struct Loader {
+    form: SnapshotReader,
+    max_string_bytes: u64,
+    verify: bool,
+    databases: u16,
+    database: u16,
+    slots: SlotMap,
+    runs: Vec<Run>,
+    /// Function libraries, which are sent together at the end.
+    libraries: Vec<Vec<u8>>,
+    /// Parcels to post, each with its shard.
+    pub ready: VecDeque<(usize, Parcel)>,
+    /// Bytes in `ready`, plus those that the shards have not confirmed.
+    in_flight: usize,
+    /// The number of snapshot bytes fed so far.
+    pub taken: u64,
+    summary: Summary,
+    /// Keys that expire before this time are counted in `expired`. They are still loaded, so that their removal is
+    /// propagated to replicas.
+    pub expired_before_ms: u64,
+    pub expired: u64,
+    /// The replication position from the RDB file's auxiliary fields.
+    replication_id: Option<String>,
+    replication_offset: Option<u64>,
+    /// A buffer for frames that are decoded here.
+    scratch: Vec<u8>,
+    /// Nothing is loaded, so nothing is logged.
+    only_counts: bool,
+}
+
+impl Loader {
+    /// With `verify` (`rdbchecksum`) an RDB stream's checksum has to be right.
+    pub fn new(slots: SlotMap, databases: u16, max_string_bytes: u64, verify: bool) -> Loader {
+        Loader {
+            form: SnapshotReader::Unknown,
+            max_string_bytes,
+            verify,
+            databases,
+            database: 0,
+            runs: (0..slots.shard_count()).map(|_| Run::default()).collect(),
+            slots,
+            libraries: Vec::new(),
+            ready: VecDeque::new(),
+            in_flight: 0,
+            taken: 0,
+            expired_before_ms: 0,
+            expired: 0,
+            summary: Summary::default(),
+            replication_id: None,
+            replication_offset: None,
+            scratch: Vec::new(),
+            only_counts: false,
+        }
+    }
+
+    /// A loader for [`Loader::count`].
+    pub fn for_counting() -> Loader {
+        Loader { only_counts: true, ..Loader::new(SlotMap::even(1), u16::MAX, MAX_STRING_BYTES, false) }
+    }
+
+    /// Takes the next bytes of the snapshot and discards their records. Returns the number of keys so far.
+    pub fn count(&mut self, input: &[u8]) -> Result<u64, LoadError> {
+        self.feed(input)?;
+        self.ready.clear();
+        Ok(self.summary.keys)
+    }
+
+    /// Returns the snapshot's stream position, if the file records one.
+    pub fn position(&self) -> Option<SnapshotPosition> {
+        let (id, offset) = self.replication_id.clone().zip(self.replication_offset)?;
+        Some(SnapshotPosition { id, offset, db: self.summary.stream_database })
+    }
+
+    /// Replaces the slot map. Call it only before anything is fed.
+    pub fn set_slots(&mut self, slots: SlotMap) {
+        debug_assert_eq!(self.taken, 0);
+        self.runs.resize_with(slots.shard_count(), Run::default);
+        self.slots = slots;
+    }
+
+    /// Whether feeding must pause until the shards have loaded more.
+    pub fn is_full(&self) -> bool {
+        self.in_flight >= IN_FLIGHT_BYTES
+    }
+
+    /// Whether the shards have loaded everything that was posted.
+    pub fn is_drained(&self) -> bool {
+        self.in_flight == 0
+    }
+
+    /// Records that a shard has loaded a parcel of `bytes` bytes.
+    pub fn on_parcel_loaded(&mut self, bytes: usize) {
+        debug_assert!(bytes <= self.in_flight);
+        self.in_flight = self.in_flight.saturating_sub(bytes);
+    }
+
+    /// Takes the next bytes of the snapshot. After an error nothing may be fed any more.
+    pub fn feed(&mut self, input: &[u8]) -> Result<(), LoadError> {
+        let Some(first) = input.first() else { return Ok(()) };
+        if matches!(self.form, SnapshotReader::Unknown) {
+            self.form = if *first == FRAMES_FIRST_BYTE {
+                SnapshotReader::Frames(FrameReader::new(self.max_string_bytes))
+            } else {
+                SnapshotReader::Rdb(Box::new(Reader::new(self.max_string_bytes, self.verify)))
+            };
+        }
+        self.taken += input.len() as u64;
+        let mut rest = input;
+        // Move the reader out of `self`, because its items borrow from it.
+        let mut form = std::mem::replace(&mut self.form, SnapshotReader::Unknown);
+        let fed = match &mut form {
+            SnapshotReader::Rdb(reader) => self.feed_rdb(reader, &mut rest),
+            SnapshotReader::Frames(reader) => self.feed_frames(reader, &mut rest),
+            SnapshotReader::Unknown => Ok(()),
+        };
+        self.form = form;
+        fed?;
+        if rest.is_empty() { Ok(()) } else { Err(LoadError::Trailing { offset: self.taken - rest.len() as u64 }) }
+    }
+
+    /// Ends the input, validates the snapshot's end, and flushes the remaining records.
+    pub fn finish(&mut self) -> Result<Summary, LoadError> {
+        // Move the reader out of `self`, because its items borrow from it.
+        let mut form = std::mem::replace(&mut self.form, SnapshotReader::Unknown);
+        match &mut form {
+            SnapshotReader::Rdb(reader) => {
+                while let Some(item) = reader.drain()? {
+                    self.item(&item, self.taken)?;
+                }
+                reader.finish()?;
+            }
+            SnapshotReader::Frames(reader) => reader.finish()?,
+            SnapshotReader::Unknown => {
+                return Err(Error { offset: 0, reason: Reason::Incomplete { missing: 1 } }.into());
+            }
+        }
+        self.form = form;
+        Ok(self.flush())
+    }
+
+    /// Queues all buffered records for the shards.
+    pub fn flush(&mut self) -> Summary {
+        for shard in 0..self.runs.len() {
+            self.dispatch(shard);
+        }
+        if !self.libraries.is_empty() {
+            let parcel = Parcel::Libraries(std::mem::take(&mut self.libraries));
+            self.in_flight += parcel.len();
+            self.ready.push_back((LIBRARIES_SHARD, parcel));
+        }
+        self.summary
+    }
+
+    fn feed_rdb(&mut self, reader: &mut Reader, rest: &mut &[u8]) -> Result<(), LoadError> {
+        while let Some(item) = reader.next(rest)? {
+            self.item(&item, self.taken - rest.len() as u64)?;
+        }
+        Ok(())
+    }
+
+    /// Handles an RDB item that ends at offset `end`.
+    #[inline]
+    fn item(&mut self, item: &Item<'_>, end: u64) -> Result<(), LoadError> {
+        match item {
+            Item::Record { offset, record } => self.record(*offset, record),
+            Item::SelectDb(database) => self.select(*database, end)?,
+            Item::Aux { .. } if self.only_counts => {}
+            Item::Aux { key, value } => self.aux_field(key, value),
+            Item::FunctionLibrary { code } => self.libraries.push(code.to_vec()),
+            Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::SlotImport | Item::End => {}
+        }
+        Ok(())
+    }
+
+    fn feed_frames(&mut self, reader: &mut FrameReader, rest: &mut &[u8]) -> Result<(), LoadError> {
+        while let Some(item) = reader.next(rest)? {
+            match item {
+                FrameItem::Preamble(_) if self.only_counts => {}
+                FrameItem::Preamble(preamble) => {
+                    let database = u16::try_from(preamble.stream_db).ok().filter(|database| *database < self.databases);
+                    self.summary.stream_database = database.unwrap_or(0);
+                    info!("Loading about {} keys in frames from {} shards", preamble.keys, preamble.shards);
+                }
+                FrameItem::Frame(frame) => self.frame(frame)?,
+                FrameItem::End(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn select(&mut self, database: u64, offset: u64) -> Result<(), LoadError> {
+        match u16::try_from(database) {
+            Ok(known) if known < self.databases => {
+                self.database = known;
+                Ok(())
+            }
+            _ => Err(LoadError::NoSuchDatabase { database, offset }),
+        }
+    }
+
+    /// Handles an auxiliary field.
+    fn aux_field(&mut self, key: &[u8], value: &[u8]) {
+        let text = String::from_utf8_lossy(value);
+        match key {
+            b"repl-stream-db" => {
+                let database = text.parse().ok().filter(|database| *database < self.databases);
+                self.summary.stream_database = database.unwrap_or(0);
+            }
+            b"repl-id" if value.len() == ID_LEN && value.iter().all(u8::is_ascii_hexdigit) => {
+                self.replication_id = Some(text.into_owned())
+            }
+            b"repl-offset" => self.replication_offset = text.parse().ok().filter(|offset| *offset <= MAX_OFFSET),
+            b"redis-ver" => info!("Loading RDB produced by version {text}"),
+            b"used-mem" => {
+                let bytes: u64 = text.parse().unwrap_or(0);
+                info!("RDB memory usage when created {:.2} Mb", bytes as f64 / (1024.0 * 1024.0));
+            }
+            _ => {}
+        }
+    }
+
+    #[inline]
+    fn record(&mut self, offset: u64, record: &Record<'_>) {
+        let shard = self.slots.shard_of_key(&record.key);
+        if self.runs[shard].database != self.database {
+            self.dispatch(shard);
+            self.runs[shard].database = self.database;
+        }
+        let run = &mut self.runs[shard];
+        if run.bytes.is_empty() {
+            run.offset = offset;
+        }
+        run.bytes.extend_from_slice(record.raw);
+        self.summary.keys += 1;
+        self.expired += u64::from(record.expire_at_ms.is_some_and(|at_ms| at_ms < self.expired_before_ms));
+        if run.bytes.len() >= PARCEL_BYTES {
+            self.dispatch(shard);
+        }
+    }
+
+    /// Forwards a frame unchanged if one shard owns all its slots, and otherwise decodes it here.
+    fn frame(&mut self, frame: Frame) -> Result<(), LoadError> {
+        if let Some(code) = frame.library()? {
+            self.libraries.push(code.to_vec());
+            return Ok(());
+        }
+        let offset = frame.offset;
+        self.select(frame.db().into(), offset)?;
+        let slots = frame.slots();
+        if slots.is_empty() || *slots.end() >= slots::SLOTS {
+            return Err(Error { offset, reason: Reason::FrameMagic }.into());
+        }
+        let (shard, end) = self.slots.run_from(*slots.start());
+        if *slots.end() < end {
+            self.summary.keys = self.summary.keys.saturating_add(frame.records());
+            self.in_flight += frame.len();
+            self.ready.push_back((shard, Parcel::Frame(Box::new(frame))));
+            return Ok(());
+        }
+        let mut scratch = std::mem::take(&mut self.scratch);
+        for record in decode_frame(&frame, &mut scratch, self.max_string_bytes)? {
+            self.record(offset, &record?);
+        }
+        self.scratch = scratch;
+        Ok(())
+    }
+
+    fn dispatch(&mut self, shard: usize) {
+        let run = &mut self.runs[shard];
+        if run.bytes.is_empty() {
+            return;
+        }
+        let bytes = std::mem::take(&mut run.bytes);
+        self.in_flight += bytes.len();
+        let parcel = Parcel::Records { database: run.database, bytes, offset: run.offset };
+        self.ready.push_back((shard, parcel));
+    }
+}
+
+#[cfg(test)]
+mod tests;

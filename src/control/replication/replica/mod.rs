@@ -1,0 +1,31 @@
+//! The replica's side of replication: the link to a primary, its snapshot, and its command stream.
+//!
+//! Invariants
+//! - Each shard's data always equals the primary's at the offset that the shard has reached. The reported applied
+//!   offset holds on all shards.
+//! - Keys change in stream order, and a MULTI block or a cross-shard command is visible entirely or not at all.
+//! - A link may break at any byte. An incomplete unit has no effect, and the next link resumes after the last complete
+//!   unit.
+//! - A snapshot replaces the data on all shards atomically, complete and verified, or not at all.
+//! - A completely received snapshot is loaded even if the primary dies. A role change waits for it, unless the old data
+//!   is still there.
+//! - A watched replica does not copy a primary that has restarted empty ([`guard`]).
+//! - Memory for unprocessed input is bounded. At the bound, the primary is not read.
+//!
+//! [`io`] has the socket, the shard messages and the clock. `sync` drives the stages of a full resync, using [`load`]
+//! for the snapshot's content and `spool` for its file. [`link`] (with [`payload`]), [`stream`], [`apply`] and [`load`]
+//! are state machines without sockets, clocks or threads.
+
+pub mod guard_driver;
+pub mod position_state;
+pub mod apply;
+pub mod guard;
+pub mod io;
+pub mod late_reads;
+pub mod link;
+pub mod load;
+pub mod payload;
+mod slot_moves;
+mod spool;
+pub mod stream;
+mod sync;

@@ -1,0 +1,517 @@
+//! A simulated node's link to its primary. It mirrors the control executor's glue around the replica's state machines.
+
+use super::node::{Node, Role, Work, World};
+use super::oracle::{State, commands};
+use super::wire::Phase;
+use crate::keyspace::Value;
+use crate::rdb::frame::decode_frame;
+use crate::rdb::{Record, Records};
+use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::control::replication::replica::apply::{FollowError, Ready};
+use crate::control::replication::replica::guard::{Offer, Verdict};
+use crate::control::replication::replica::link::{Action, Event, Link, Position, Settings};
+use crate::control::replication::replica::load::Loader;
+use crate::control::replication::replica::position_state::PositionState;
+use crate::control::replication::replica::stream::Stream;
+use crate::shard::loading::Parcel;
+use crate::slots::SlotMap;
+use crate::types::Encodings;
+
+const MAX_STRING_BYTES: u64 = 1 << 20;
+const DATABASES: u16 = 16;
+
+pub struct Upstream {
+    pub target: usize,
+    pub link: Link,
+    pub wire: Option<u64>,
+    /// Unconsumed input, while the link is not streaming.
+    input: Vec<u8>,
+    loading: Option<Loading>,
+    attempts: u64,
+}
+
+impl Upstream {
+    /// Whether the link is up and the data is in sync.
+    pub fn is_up(&self) -> bool {
+        self.link.is_streaming()
+    }
+
+    pub fn loading_of(&mut self, attempt: u64) -> Option<&mut Loading> {
+        self.loading.as_mut().filter(|loading| loading.attempt == attempt)
+    }
+
+    /// Whether the loader has reached its in-flight limit.
+    pub fn is_full(&self) -> bool {
+        self.loading.as_ref().is_some_and(|loading| loading.loader.is_full())
+    }
+}
+
+/// An incoming snapshot.
+pub struct Loading {
+    attempt: u64,
+    loader: Loader,
+    position: Position,
+    has_ended: bool,
+    /// The shards have been ordered to install it.
+    installs: bool,
+    /// The old data must be dropped once no command is in flight.
+    flushes: bool,
+    /// The node had keys when the snapshot began. They are dropped only once it has arrived whole.
+    replaces_keys: bool,
+    /// The bytes that arrived while commands were still in flight; `None` once the guard has seen them.
+    unguarded: Option<Vec<u8>>,
+    incoming: Vec<State>,
+}
+
+impl Loading {
+    pub fn load_parcel(&mut self, shard: usize, parcel: &Parcel) {
+        let incoming = &mut self.incoming[shard];
+        let mut insert = |db: u16, record: Record<'_>| {
+            let value = match record.decode(MAX_STRING_BYTES, &Encodings::default()).expect("a sound value") {
+                Value::Str(bytes) => bytes,
+                Value::Int(number) => number.to_string().into(),
+                Value::Packed(..) | Value::Object(_) => unreachable!("the simulated nodes hold strings"),
+            };
+            let before = incoming.insert((db, record.key.to_vec()), value);
+            assert!(before.is_none(), "a key comes twice in a snapshot");
+        };
+        match parcel {
+            Parcel::Records { database, bytes, .. } => {
+                Records::new(bytes, MAX_STRING_BYTES).for_each(|record| insert(*database, record.expect("sound")));
+            }
+            Parcel::Libraries(_) => panic!("these snapshots have no functions"),
+            Parcel::Frame(frame) => {
+                let mut scratch = Vec::new();
+                let records = decode_frame(frame, &mut scratch, MAX_STRING_BYTES).expect("a sound frame");
+                records.for_each(|record| insert(frame.db(), record.expect("sound")));
+            }
+        }
+    }
+}
+
+impl Node {
+    /// REPLICAOF, as a replica.
+    pub fn follow(&mut self, target: usize, world: &mut World) {
+        if self.must_finish_load() {
+            self.next_target = Some(target);
+            return;
+        }
+        self.leave_upstream(world);
+        let settings = Settings {
+            timeout_ms: world.timeout_ms,
+            listening_port: 1 + self.id as u16,
+            frames: world.frames,
+            version: "7.2.4".into(),
+            ..Settings::default()
+        };
+        let mut link = Link::new("node".into(), target as u16, settings, self.resume(), world.now_ms);
+        link.failover = self.asks_for_takeover;
+        link.is_synced = self.machine.is_successor_synced();
+        self.guard.follow(world.now_ms);
+        let attempts = self.upstream.as_ref().map_or(0, |upstream| upstream.attempts);
+        self.upstream = Some(Upstream { target, link, wire: None, input: Vec::new(), loading: None, attempts });
+    }
+
+    /// Records that a command has named the primary.
+    pub fn obey(&mut self, world: &World) {
+        self.is_ordered = true;
+        if self.guard.order() {
+            self.retry_link(world);
+        }
+    }
+
+    pub fn retry_link(&mut self, world: &World) {
+        if let Some(upstream) = &mut self.upstream {
+            upstream.link.retry_now(world.now_ms);
+        }
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| upstream.loading.is_some())
+    }
+
+    pub fn note_in_sync(&mut self, world: &World) {
+        self.is_ordered = false;
+        self.guard.in_sync(world.now_ms);
+    }
+
+    /// Fails the current load, as if the snapshot were damaged.
+    pub fn fail_load(&mut self, world: &mut World) {
+        let upstream = self.upstream.as_mut();
+        if upstream.and_then(|upstream| upstream.loading.take_if(|loading| !loading.installs)).is_some() {
+            self.drive_link(Event::Failed, world);
+            self.change_role_after_load(world);
+        }
+    }
+
+    fn change_role_after_load(&mut self, world: &mut World) {
+        if let Some(target) = self.next_target.take() {
+            self.follow(target, world);
+            self.obey(world);
+        }
+        self.try_promote(world);
+    }
+
+    pub fn target(&self) -> Option<usize> {
+        self.next_target.or(self.upstream.as_ref().map(|upstream| upstream.target))
+    }
+
+    /// Whether a snapshot has arrived whole and the node has given up its own data for it.
+    pub fn must_finish_load(&self) -> bool {
+        let loading = self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref());
+        loading.is_some_and(|loading| loading.has_ended) && !self.standing.is_known()
+    }
+
+    pub fn resume(&self) -> Option<Position> {
+        self.standing.resume(self.machine.stream())
+    }
+
+    /// Closes the connection to the primary and discards unconsumed input.
+    pub fn leave_upstream(&mut self, world: &mut World) {
+        let Some(upstream) = &mut self.upstream else { return };
+        if let Some(wire) = upstream.wire.take() {
+            world.wires.close_by_replica(wire);
+        }
+        upstream.input.clear();
+        if let Some(loading) = upstream.loading.take() {
+            let has_dropped_keys = loading.replaces_keys && !loading.flushes && !world.swaps;
+            assert!(!has_dropped_keys, "node {} abandons the snapshot for which it has dropped its keys", self.id);
+        }
+        self.guard.cancel();
+        self.stream = Stream::new(self.stream.offset(), self.stream.database());
+        self.applier.forget_acknowledgement();
+        let resume = self.resume();
+        if let Some(upstream) = &mut self.upstream {
+            upstream.link.resume = resume;
+        }
+        self.drive_primary(PrimaryEvent::Upstream { up: false }, world);
+    }
+
+    /// Passes an event to the link and carries out the resulting actions.
+    pub fn drive_link(&mut self, event: Event<'_>, world: &mut World) {
+        let Some(upstream) = &mut self.upstream else { return };
+        let mut actions = Vec::new();
+        upstream.link.handle(event, world.now_ms, &mut actions);
+        for action in actions {
+            self.link_action(action, &[], world);
+        }
+    }
+
+    /// Handles bytes from the primary.
+    pub fn on_upstream_bytes(&mut self, bytes: &[u8], world: &mut World) {
+        let Some(upstream) = &mut self.upstream else { return };
+        if upstream.is_up() {
+            upstream.link.record_activity(world.now_ms);
+            return self.feed(bytes, world);
+        }
+        upstream.input.extend_from_slice(bytes);
+        self.take_input(world);
+    }
+
+    fn take_input(&mut self, world: &mut World) {
+        while let Some(upstream) = &mut self.upstream
+            && upstream.link.takes_input()
+            && !upstream.input.is_empty()
+        {
+            let input = std::mem::take(&mut upstream.input);
+            let mut actions = Vec::new();
+            let consumed = upstream.link.handle(Event::Input(&input), world.now_ms, &mut actions);
+            let wire = upstream.wire;
+            for action in actions {
+                self.link_action(action, &input, world);
+            }
+            let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.wire == wire) else { return };
+            upstream.input.extend_from_slice(&input[consumed..]);
+            if consumed == 0 {
+                break;
+            }
+        }
+        if let Some(upstream) = &mut self.upstream
+            && upstream.is_up()
+            && !upstream.input.is_empty()
+        {
+            let input = std::mem::take(&mut upstream.input);
+            self.feed(&input, world);
+        }
+    }
+
+    fn link_action(&mut self, action: Action, input: &[u8], world: &mut World) {
+        let Some(upstream) = &mut self.upstream else { return };
+        match action {
+            Action::Connect => {
+                assert!(upstream.wire.is_none(), "one connection at a time");
+                upstream.wire = Some(world.wires.connect(self.id, upstream.target, world.up[upstream.target]));
+            }
+            Action::Send(bytes) => self.send_upstream(&bytes, world),
+            Action::Close => self.leave_upstream(world),
+            Action::HangUp => {
+                upstream.wire.take().into_iter().for_each(|wire| world.wires.close_by_replica(wire));
+                world.summary.orphaned_loads += 1;
+            }
+            Action::Continue { new_id } => {
+                if let Some(id) = new_id {
+                    self.history = Some(id);
+                }
+                let id = self.history.clone().expect("a resuming replica has a history");
+                self.drive_primary(PrimaryEvent::Continued { id, offset: self.machine.stream().offset() }, world);
+                self.drive_primary(PrimaryEvent::Upstream { up: true }, world);
+                self.note_in_sync(world);
+            }
+            Action::FullResync(position) => {
+                let position = position.expect("every primary knows positions");
+                upstream.attempts += 1;
+                upstream.loading = Some(Loading {
+                    attempt: upstream.attempts,
+                    loader: Loader::new(SlotMap::even(self.data.len()), DATABASES, MAX_STRING_BYTES, true),
+                    position,
+                    has_ended: false,
+                    installs: false,
+                    flushes: !world.swaps,
+                    replaces_keys: false,
+                    unguarded: Some(Vec::new()),
+                    incoming: vec![State::new(); self.data.len()],
+                });
+            }
+            Action::Begin { .. } => self.try_install(world),
+            Action::Payload(range) => {
+                let Some(loading) = &mut upstream.loading else { return };
+                let bytes = &input[range];
+                loading.loader.feed(bytes).expect("a sound snapshot");
+                if let Some(unguarded) = &mut loading.unguarded {
+                    unguarded.extend_from_slice(bytes);
+                }
+                self.hand_out_parcels();
+                let verdict = self.guard.feed(bytes, world.now_ms).expect("a sound snapshot");
+                self.carry_out(verdict, world);
+            }
+            Action::End => {
+                let Some(loading) = &mut upstream.loading else { return };
+                loading.loader.finish().expect("a whole snapshot");
+                loading.has_ended = true;
+                self.hand_out_parcels();
+                self.try_install(world);
+            }
+            Action::Failover { accepted } => self.drive_primary(PrimaryEvent::FailoverAnswered { accepted }, world),
+        }
+    }
+
+    fn send_upstream(&mut self, bytes: &[u8], world: &mut World) {
+        for (_, words) in commands(bytes) {
+            let args = words.args();
+            if args.is(0, "replconf") && args.is(1, "ack") {
+                let offset: u64 = String::from_utf8_lossy(args.get(2)).parse().expect("an offset");
+                let id = self.history.clone().expect("an acknowledging replica has a history");
+                assert_eq!(offset, self.applier.applied(), "what is acknowledged is applied, and all of it");
+                if let Some((_, before)) = self.last_ack.as_ref().filter(|(last, _)| *last == id) {
+                    assert!(*before <= offset, "{before} of {id} was acknowledged before {offset}");
+                }
+                self.last_ack = Some((id, offset));
+            }
+        }
+        if let Some(wire) = self.upstream.as_ref().and_then(|upstream| upstream.wire)
+            && let Some(wire) = world.wires.all.get_mut(&wire)
+        {
+            wire.to_primary.push(bytes);
+        }
+    }
+
+    // Loading
+
+    fn hand_out_parcels(&mut self) {
+        let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };
+        while let Some((shard, parcel)) = loading.loader.ready.pop_front() {
+            self.inbox[shard].push_back(Work::Parcel { attempt: loading.attempt, parcel });
+        }
+    }
+
+    pub fn on_parcel_loaded(&mut self, attempt: u64, bytes: usize, world: &mut World) {
+        if let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading_of(attempt)) {
+            loading.loader.on_parcel_loaded(bytes);
+            self.try_install(world);
+        }
+    }
+
+    /// Shows the guard the snapshot bytes received so far. No command may be in flight.
+    fn consult_guard(&mut self, world: &mut World) {
+        let own_keys = self.all().len() as u64;
+        let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };
+        let mut verdict = Verdict::Proceed;
+        if let Some(bytes) = loading.unguarded.take() {
+            loading.replaces_keys = own_keys > 0;
+            let history = self.machine.stream().history();
+            let own = Position { id: history.id().to_owned(), offset: history.offset() };
+            let offer = self.standing.is_known().then_some(Offer { own: &own, own_keys, snapshot: &loading.position });
+            if world.is_watched {
+                self.guard.watched(world.now_ms);
+            }
+            self.guard.begin(offer, world.now_ms);
+            verdict = self.guard.feed(&bytes, world.now_ms).expect("a sound snapshot");
+        }
+        if verdict == Verdict::Proceed && loading.has_ended {
+            verdict = self.guard.finish(world.now_ms).expect("a whole snapshot");
+        }
+        self.carry_out(verdict, world);
+    }
+
+    fn carry_out(&mut self, verdict: Verdict, world: &mut World) {
+        if let Verdict::Decline { pause_ms } = verdict {
+            assert!(!self.is_ordered, "node {} disobeys REPLICAOF", self.id);
+            world.summary.refusals += u64::from(world.is_watched);
+            self.drive_link(Event::Declined { pause_ms }, world);
+        }
+    }
+
+    /// Checks that a watched replica gives up its keys for an empty, unrelated snapshot only on command.
+    fn check_wipe_is_allowed(&self, world: &World) {
+        let Some(loading) = self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref()) else { return };
+        let Position { id, offset } = &loading.position;
+        if world.is_watched && !self.is_ordered && !self.all().is_empty() && id != self.machine.stream().history().id()
+        {
+            let data = world.truth.at(id, *offset);
+            assert!(data.is_none_or(|data| !data.is_empty()), "node {} is wiped by an empty primary", self.id);
+        }
+    }
+
+    /// Drops the old data before the new is loaded, after which the node has no position.
+    fn try_flush(&mut self, world: &mut World) {
+        let Some(upstream) = &mut self.upstream else { return };
+        let is_due = |loading: &&mut Loading| loading.flushes && (loading.has_ended || !loading.replaces_keys);
+        if let Some(loading) = upstream.loading.as_mut().filter(is_due) {
+            loading.flushes = false;
+            upstream.link.resume = None;
+            self.check_wipe_is_allowed(world);
+            self.standing = PositionState::Dropped;
+            self.history = None;
+            self.data.iter_mut().for_each(State::clear);
+            self.drive_primary(PrimaryEvent::NewHistory { id: crate::base::random::random_hex(), offset: 0 }, world);
+        }
+    }
+
+    /// Schedules the swap to the new data, once it is fully loaded and no command is in flight.
+    pub fn try_install(&mut self, world: &mut World) {
+        if !self.applier.is_idle() || self.standing.is_being_replaced() {
+            return;
+        }
+        self.consult_guard(world);
+        self.try_flush(world);
+        let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };
+        if !loading.has_ended || !loading.loader.is_drained() || loading.installs {
+            return;
+        }
+        loading.installs = true;
+        let summary = loading.loader.finish().expect("it was whole before");
+        self.standing =
+            PositionState::Replacing { position: Some(loading.position.clone()), database: summary.stream_database };
+        self.replacement = Some((loading.attempt, std::mem::take(&mut loading.incoming)));
+        self.check_wipe_is_allowed(world);
+    }
+
+    /// Resumes replication after the new data has been installed.
+    pub fn replaced(&mut self, attempt: u64, world: &mut World) {
+        let (Position { id, offset }, database) = self.standing.replaced().expect("it was asked for");
+        if self.last_ack.as_ref().is_some_and(|(last, before)| *last == id && offset < *before) {
+            // Only a snapshot from another, lagging replica can have a lower offset.
+            let target = self.upstream.as_ref().map(|upstream| upstream.target);
+            let is_awaited = self.upstream.as_mut().is_some_and(|upstream| upstream.loading_of(attempt).is_some());
+            assert!(!is_awaited || world.truth.author(&id) != target, "{id} goes back to {offset}");
+            self.last_ack = None;
+        }
+        self.history = Some(id.clone());
+        self.stream = Stream::new(offset, database);
+        self.applier.begin_at(offset);
+        self.drive_primary(PrimaryEvent::NewHistory { id, offset }, world);
+        self.check(&world.truth);
+        let loading = self.upstream.as_mut().and_then(|upstream| upstream.loading.take());
+        assert_eq!(loading.map(|loading| loading.attempt), Some(attempt), "a whole snapshot is never abandoned");
+        self.drive_primary(PrimaryEvent::Upstream { up: true }, world);
+        self.note_in_sync(world);
+        self.drive_link(Event::Installed, world);
+        self.take_input(world);
+        self.change_role_after_load(world);
+        self.applied_more(world);
+    }
+
+    // The stream
+
+    fn feed(&mut self, mut bytes: &[u8], world: &mut World) {
+        while !bytes.is_empty() && self.upstream.as_ref().is_some_and(Upstream::is_up) {
+            if world.rng.below(2) == 0 {
+                self.stream.feed(bytes);
+                bytes = &[];
+            } else {
+                let (mut buffer, max) = self.stream.lend();
+                let (now, rest) = bytes.split_at(bytes.len().min(max));
+                buffer.extend_from_slice(now);
+                self.stream.put_back(buffer);
+                bytes = rest;
+            }
+            self.take_units(world);
+        }
+    }
+
+    /// Resumes everything that waited for more of the stream to be applied.
+    pub fn applied_more(&mut self, world: &mut World) {
+        self.try_cut(world);
+        self.take_units(world);
+        if self.applier.take_acknowledgement() {
+            let applied = self.applier.applied();
+            self.drive_link(Event::Acknowledge { applied }, world);
+        }
+        self.try_install(world);
+        self.try_promote(world);
+    }
+
+    fn take_units(&mut self, world: &mut World) {
+        let is_up = self.upstream.as_ref().is_some_and(Upstream::is_up);
+        if !is_up || self.awaits_cut() || self.role != Role::Replica {
+            return;
+        }
+        let offset = self.stream.offset();
+        let taken = self.applier.take(&mut self.stream);
+        let mut consumed = Vec::new();
+        self.stream.drain(|piece| consumed.extend_from_slice(piece));
+        assert_eq!(self.stream.offset(), offset + consumed.len() as u64);
+        while let Some(ready) = self.applier.ready.pop_front() {
+            match ready {
+                Ready::Batch(shard, batch) => self.inbox[shard].push_back(Work::Batch(batch)),
+                Ready::Apply(bytes) => assert!(self.alone.replace(bytes).is_none(), "one at a time runs alone"),
+            }
+        }
+        if !consumed.is_empty() {
+            let id = self.history.as_ref().expect("a stream belongs to a history");
+            assert!(world.truth.has(id, offset, &consumed), "the stream of {id} differs after {offset}");
+            self.drive_primary(PrimaryEvent::Stream(&consumed), world);
+            let ours = self.machine.stream();
+            assert_eq!((ours.history().id(), ours.offset()), (id_of(&self.history), self.stream.offset()));
+        }
+        if self.applier.take_acknowledgement() {
+            let applied = self.applier.applied();
+            self.drive_link(Event::Acknowledge { applied }, world);
+        }
+        if let Err(error) = taken {
+            assert!(matches!(error, FollowError::Unknown(_)), "{error}");
+            self.drive_link(Event::Refused(&error.to_string()), world);
+        }
+    }
+
+    /// Handles a connection that the peer or the network has closed.
+    pub fn upstream_ended(&mut self, id: u64, world: &mut World) {
+        if self.upstream.as_ref().is_some_and(|upstream| upstream.wire == Some(id)) {
+            self.drive_link(Event::Ended(Some("it was cut")), world);
+        }
+    }
+
+    /// Completes or refuses a connection attempt.
+    pub fn connected(&mut self, id: u64, world: &mut World) {
+        let Some(wire) = world.wires.all.get_mut(&id) else { return };
+        if matches!(wire.phase, Phase::Refused) {
+            return self.drive_link(Event::ConnectFailed("refused"), world);
+        }
+        wire.phase = Phase::Handshake(Vec::new(), Default::default());
+        self.drive_link(Event::Connected, world);
+    }
+}
+
+fn id_of(history: &Option<String>) -> &str {
+    history.as_deref().unwrap_or_default()
+}

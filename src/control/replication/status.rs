@@ -1,0 +1,104 @@
+//! The replication status for INFO, ROLE, CLIENT LIST and WAIT.
+//!
+//! `describe_primary` in `primary/io.rs` and `describe_replica` in `replica/io.rs` fill in the fields. This module
+//! makes the counters relative to CONFIG RESETSTAT and derives rates.
+
+use crate::control::Replication;
+use crate::observe::replication::{Counters, Status};
+use crate::observe::stats::Rate;
+
+/// The baseline and the rate samples of the replication counters.
+#[derive(Default)]
+pub struct Stats {
+    /// The counters at the last reset.
+    baseline: Counters,
+    input: Rate,
+    output: Rate,
+}
+
+impl Stats {
+    /// Samples the rates. Called ten times per second.
+    pub fn sample(&mut self, now_us: u64, counters: &Counters) {
+        self.input.sample(now_us, counters.input_bytes);
+        self.output.sample(now_us, counters.output_bytes);
+    }
+
+    pub fn reset(&mut self, counters: &Counters) {
+        self.baseline = *counters;
+    }
+
+    /// Converts lifetime counters into values since the last reset, and fills in the rates.
+    pub fn show(&self, counters: &mut Counters) {
+        let zero = &self.baseline;
+        for (counter, zero) in [
+            (&mut counters.sync_full, zero.sync_full),
+            (&mut counters.sync_partial_ok, zero.sync_partial_ok),
+            (&mut counters.sync_partial_err, zero.sync_partial_err),
+            (&mut counters.input_bytes, zero.input_bytes),
+            (&mut counters.output_bytes, zero.output_bytes),
+            (&mut counters.output_limit_disconnections, zero.output_limit_disconnections),
+            (&mut counters.unexpected_errors, zero.unexpected_errors),
+        ] {
+            *counter = counter.saturating_sub(zero);
+        }
+        counters.input_rate = self.input.per_second();
+        counters.output_rate = self.output.per_second();
+    }
+}
+
+impl Replication {
+    /// Returns the replication status for INFO and other commands.
+    pub fn status(&self) -> Status {
+        let mut status = self.raw_status();
+        if let Some(cluster) = &self.cluster {
+            cluster.describe(&mut status);
+            status.slot_import_bytes = self.migrations.received_bytes();
+            status.slot_export_bytes = self.migrations.buffered_bytes();
+        }
+        self.stats.show(&mut status.counters);
+        status
+    }
+
+    /// Returns the status with lifetime counters and without the cluster's fields.
+    pub(in crate::control) fn raw_status(&self) -> Status {
+        let mut status = Status::default();
+        self.describe_primary(&mut status);
+        self.describe_replica(&mut status);
+        status.files = self.files.stats(self.primary.machine.stream());
+        status.loading = self.files.loading().or(status.loading);
+        status.shutdown_in = self.shutdown_in();
+        status
+    }
+
+    /// CONFIG RESETSTAT.
+    pub fn reset_stats(&mut self) {
+        let counters = self.raw_status().counters;
+        self.stats.reset(&counters);
+        self.files.reset_stats();
+        if let Some(cluster) = &mut self.cluster {
+            cluster.machine.reset_stats();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_from_the_last_reset_on() {
+        let mut figures = Stats::default();
+        let mut counters = Counters { sync_full: 3, input_bytes: 1000, ..Counters::default() };
+        figures.sample(0, &counters);
+        figures.reset(&counters);
+        counters.sync_full += 1;
+        counters.input_bytes += 500;
+        for second in 1..=16 {
+            figures.sample(second * 1_000_000, &counters);
+            counters.input_bytes += 500;
+        }
+        let mut shown = counters;
+        figures.show(&mut shown);
+        assert_eq!((shown.sync_full, shown.input_bytes, shown.input_rate), (1, 17 * 500, 500));
+    }
+}

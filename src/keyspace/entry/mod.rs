@@ -1,0 +1,634 @@
+//! A keyspace entry: one key and its value in a single allocation, referenced by an 8-byte tagged pointer.
+//!
+//! The pointer holds 48 address bits, 14 hash bits, a "has expiry" bit and a "lent" bit (shared with another shard). A
+//! table can therefore compare, move and filter entries without dereferencing them.
+//!
+//! The allocation has no padding:
+//!
+//! | bytes | |
+//! |---|---|
+//! | 4 | encoding (6 bits), mark (2 bits) and access clock (24 bits) |
+//! | 4 | key length (8 bits) and length of an inline value (24 bits), or `WIDE` |
+//! | 8 | only if `WIDE`: key length and value length, 4 bytes each |
+//! | 8 | only if the pointer's expiry bit is set: expiry as Unix time in milliseconds |
+//! | | key |
+//! | | value: inline bytes, an 8-byte integer or pointer, or an 8-aligned `Bytes` or `BytesMut` |
+//!
+//! A small collection is stored inline as packed bytes, which only its type can interpret. A large one is a pointer to
+//! an object.
+//!
+//! Invariants
+//! - The pointer's expiry bit and the header determine the exact layout, so freeing needs no stored size.
+//! - The header always describes the block's contents. A function that changes the shape updates it before returning.
+//! - The header width is fixed at allocation. An entry whose value outgrows a narrow header is reallocated.
+//! - A string is stored as an integer only if it is exactly that integer's decimal form.
+
+pub mod encoding;
+mod layout;
+mod lent;
+mod relocate;
+
+use std::alloc;
+use std::ptr::{self, NonNull};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bytes::{Bytes, BytesMut};
+
+use encoding::{Encoding, StoredValue};
+use layout::{Lengths, Shape, layout};
+pub use lent::Lent;
+
+use super::hash::TAG_BITS;
+use super::{Kind, NewCollection, NewStr, StrRef, Value, ValueRef};
+use crate::base::memory::good_size;
+use crate::types::Object;
+use crate::types::lazy_free;
+pub use crate::types::packed::parse_canonical;
+
+/// A value of this size or more gets an allocation of its own, which replies share instead of copying.
+pub const SHARED_BYTES: usize = 16 << 10;
+/// Maximum length of a string for which Redis reports the encoding `embstr`, if it was set as a whole.
+pub const EMBEDDED_BYTES: usize = 44;
+/// Redis's encoding name for strings that are neither `int` nor `embstr`.
+pub const RAW: &str = "raw";
+
+const ADDRESS_BITS: u32 = 48;
+const ADDRESS: usize = (1 << ADDRESS_BITS) - 1;
+const EXPIRY_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS);
+const LENT_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS + 1);
+
+const CLOCK_MASK: u32 = (1 << 24) - 1;
+/// Bit offset of the snapshot mark. See [`Entry::mark`].
+const MARK_SHIFT: u32 = 29;
+const MARK_MASK: u32 = 3 << MARK_SHIFT;
+/// Set on an inline value that was modified in place. OBJECT ENCODING then reports `raw` regardless of length.
+const CHANGED: u32 = 1 << 31;
+
+/// An owned entry; dropping it frees key and value, unless it is [lent](Entry::lend).
+#[derive(Debug)]
+pub struct Entry {
+    tagged: NonNull<u8>,
+}
+
+// SAFETY: an entry is the only owner of its block, and all it can hold (bytes, `Bytes`, `BytesMut`) is `Send`.
+unsafe impl Send for Entry {}
+
+impl Entry {
+    /// Creates a string entry. `tag` is the key's 14 hash bits, and `clock` is its 24-bit access clock.
+    pub fn new(tag: u16, key: &[u8], value: NewStr<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
+        Self::from_stored(tag, key, StoredValue::of(value), expire_at_ms, clock)
+    }
+
+    /// Creates a collection entry. `tag` is the key's 14 hash bits, and `clock` is its 24-bit access clock.
+    pub fn of_collection(
+        tag: u16,
+        key: &[u8],
+        value: NewCollection<'_>,
+        expire_at_ms: Option<u64>,
+        clock: u32,
+    ) -> Self {
+        Self::from_stored(tag, key, value.into(), expire_at_ms, clock)
+    }
+
+    #[inline]
+    fn from_stored(tag: u16, key: &[u8], value: StoredValue<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
+        assert!(u32::try_from(key.len()).is_ok(), "key too long: {} bytes", key.len());
+        let lengths = Lengths::new(key.len(), value.inline_length());
+        let shape = Shape::new(lengths, expire_at_ms.is_some(), value.encoding());
+        let layout = layout(shape.size);
+        // SAFETY: the layout is not empty.
+        let block = unsafe { alloc::alloc(layout) };
+        let Some(block) = NonNull::new(block) else { alloc::handle_alloc_error(layout) };
+        let bits = usize::from(tag) << ADDRESS_BITS | if expire_at_ms.is_some() { EXPIRY_BIT } else { 0 };
+        let mut entry = Self { tagged: tag_pointer(block, bits) };
+        // SAFETY: the block has `shape`, computed from the lengths and the expiry written here; `write_value` completes
+        // it.
+        unsafe {
+            let block = entry.block();
+            block.cast::<u32>().write(clock & CLOCK_MASK);
+            if let Some(at_ms) = expire_at_ms {
+                block.add(lengths.header_bytes()).cast::<u64>().write_unaligned(at_ms);
+            }
+            ptr::copy_nonoverlapping(key.as_ptr(), block.add(shape.key_at), key.len());
+            entry.write_value(shape, value);
+        }
+        entry
+    }
+
+    #[inline]
+    fn block(&self) -> *mut u8 {
+        self.tagged.as_ptr().map_addr(|address| address & ADDRESS)
+    }
+
+    #[inline]
+    fn word(&self) -> u32 {
+        self.atomic_word().load(Ordering::Relaxed)
+    }
+
+    /// Returns the first header word. Shards that share a lent entry may each set its access clock. The other bits do
+    /// not change while it is lent.
+    #[inline]
+    fn atomic_word(&self) -> &AtomicU32 {
+        // SAFETY: the block starts with this aligned word, and all access to it after construction is atomic.
+        unsafe { AtomicU32::from_ptr(self.block().cast::<u32>()) }
+    }
+
+    #[inline]
+    fn set_word(&mut self, word: u32) {
+        self.atomic_word().store(word, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn lengths(&self) -> Lengths {
+        // SAFETY: the header always describes the block.
+        unsafe { Lengths::read(self.block()) }
+    }
+
+    #[inline]
+    fn shape(&self) -> Shape {
+        Shape::new(self.lengths(), self.has_expiry(), Encoding::of(self.word()))
+    }
+
+    /// Returns the 14 hash bits stored in the pointer.
+    #[inline]
+    pub fn tag(&self) -> u16 {
+        (self.tagged.addr().get() >> ADDRESS_BITS) as u16 & ((1 << TAG_BITS) - 1)
+    }
+
+    /// Prefetches the first two cache lines of the block, which hold the header, the key and usually the value.
+    pub fn prefetch(&self) {
+        let block = self.block().cast_const();
+        super::prefetch::line(block);
+        super::prefetch::line(block.wrapping_add(64));
+    }
+
+    /// Returns whether the key has an expiry, without dereferencing the pointer.
+    #[inline]
+    pub fn has_expiry(&self) -> bool {
+        self.tagged.addr().get() & EXPIRY_BIT != 0
+    }
+
+    /// Returns the expiry as Unix time in milliseconds.
+    #[inline]
+    pub fn expire_at_ms(&self) -> Option<u64> {
+        let at = || self.lengths().header_bytes();
+        // SAFETY: the expiry bit is set, so the field exists.
+        self.has_expiry().then(|| unsafe { self.block().add(at()).cast::<u64>().read_unaligned() })
+    }
+
+    #[inline]
+    pub fn key(&self) -> &[u8] {
+        let lengths = self.lengths();
+        let key_at = lengths.key_at(self.has_expiry());
+        // SAFETY: the whole key is stored at this offset, and the borrow prevents changes to the block.
+        unsafe { std::slice::from_raw_parts(self.block().add(key_at), lengths.key) }
+    }
+
+    #[inline]
+    pub fn kind(&self) -> Kind {
+        Encoding::of(self.word()).kind()
+    }
+
+    /// Returns the earliest expiry among the fields of a hash or the members of a set.
+    #[inline]
+    pub fn field_expiry(&self) -> Option<u64> {
+        let may_have = matches!(Encoding::of(self.word()), Encoding::PackedHash | Encoding::Hash | Encoding::Set);
+        if may_have { super::field_expiry::earliest_of(self.value()) } else { None }
+    }
+
+    /// Returns the 24-bit access clock.
+    #[inline]
+    pub fn clock(&self) -> u32 {
+        self.word() & CLOCK_MASK
+    }
+
+    #[inline]
+    pub fn set_clock(&mut self, clock: u32) {
+        self.set_word(self.word() & !CLOCK_MASK | clock & CLOCK_MASK);
+    }
+
+    /// Returns the snapshot mark, from 0 to 3. It is 0 for a new entry and survives changes to the value.
+    #[inline]
+    pub fn mark(&self) -> u8 {
+        ((self.word() & MARK_MASK) >> MARK_SHIFT) as u8
+    }
+
+    /// Sets the snapshot mark. The entry must not be lent, because another shard could be updating the clock in the
+    /// same word.
+    #[inline]
+    pub fn set_mark(&mut self, mark: u8) {
+        debug_assert!(mark <= 3 && !self.is_lent());
+        self.set_word(self.word() & !MARK_MASK | u32::from(mark) << MARK_SHIFT);
+    }
+
+    /// Returns the value of a string entry. Panics for other types.
+    #[inline]
+    pub fn string(&self) -> StrRef<'_> {
+        match self.value() {
+            ValueRef::Str(text) => text,
+            ValueRef::Packed(kind, _) => unreachable!("a {} is read as a string", kind.name()),
+            ValueRef::Object(object) => unreachable!("a {} is read as a string", object.kind().name()),
+        }
+    }
+
+    #[inline]
+    pub fn value(&self) -> ValueRef<'_> {
+        let shape = self.shape();
+        let form = Encoding::of(self.word());
+        // SAFETY: each arm reads the type that the encoding specifies, and the borrow prevents changes to the block.
+        unsafe {
+            let value = self.block().add(shape.value_at);
+            let inline = |value: *mut u8| std::slice::from_raw_parts(value, shape.size - shape.value_at);
+            match form {
+                Encoding::Int => ValueRef::Str(StrRef::Int(value.cast::<i64>().read_unaligned())),
+                Encoding::Inline => ValueRef::Str(StrRef::Inline(inline(value))),
+                Encoding::Shared => ValueRef::Str(StrRef::Shared(&*value.cast::<Bytes>())),
+                Encoding::Growing => ValueRef::Str(StrRef::Inline(&*value.cast::<BytesMut>())),
+                Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
+                    ValueRef::Packed(form.kind(), inline(value))
+                }
+                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                    ValueRef::Object(&*value.cast::<*mut Object>().read_unaligned())
+                }
+            }
+        }
+    }
+
+    /// Returns the object of a collection that is not packed. Panics if the entry is lent.
+    #[inline]
+    pub fn object_mut(&mut self) -> Option<&mut Object> {
+        self.assert_not_lent();
+        let shape = self.shape();
+        match Encoding::of(self.word()) {
+            Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                // SAFETY: this encoding stores the pointer of a box that the entry owns, and `&mut self` makes the
+                // access exclusive.
+                Some(unsafe { &mut *self.block().add(shape.value_at).cast::<*mut Object>().read_unaligned() })
+            }
+            Encoding::Int | Encoding::Inline | Encoding::Shared | Encoding::Growing => None,
+            Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => None,
+        }
+    }
+
+    /// Freezes a large growing string, without copying, so that it can be shared. Lending an entry requires this.
+    pub fn share(&mut self) {
+        if Encoding::of(self.word()) != Encoding::Growing || self.is_lent() {
+            return;
+        }
+        let large = matches!(self.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES);
+        if large && let StoredValue::Growing(text) = self.take_value() {
+            self.replace(StoredValue::Shared(text.freeze()), self.has_expiry());
+        }
+    }
+
+    /// Replaces the value and expiry with those of a string. Reuses the block if the size class is unchanged.
+    #[inline]
+    pub fn assign(&mut self, value: NewStr<'_>, expire_at_ms: Option<u64>) {
+        self.replace(StoredValue::of(value), expire_at_ms.is_some());
+        self.write_expiry(expire_at_ms);
+    }
+
+    /// Replaces the value and expiry with those of a collection. Reuses the block if the size class is unchanged.
+    pub fn assign_collection(&mut self, value: NewCollection<'_>, expire_at_ms: Option<u64>) {
+        self.replace(value.into(), expire_at_ms.is_some());
+        self.write_expiry(expire_at_ms);
+    }
+
+    pub fn set_expire_at_ms(&mut self, at_ms: Option<u64>) {
+        if at_ms.is_some() != self.has_expiry() {
+            self.shift_for_expiry();
+        }
+        self.write_expiry(at_ms);
+    }
+
+    /// Returns the string as writable bytes, zero-extended to at least `min_length`.
+    pub fn bytes_mut(&mut self, min_length: usize) -> &mut [u8] {
+        self.assert_not_lent();
+        let word = self.word();
+        if Encoding::of(word) == Encoding::Inline && self.lengths().value >= min_length {
+            self.set_word(word | CHANGED);
+            let shape = self.shape();
+            // SAFETY: the inline value ends the block; `&mut self` makes the slice exclusive.
+            return unsafe {
+                std::slice::from_raw_parts_mut(self.block().add(shape.value_at), shape.size - shape.value_at)
+            };
+        }
+        if Encoding::of(word) != Encoding::Growing {
+            let text = match self.take_value() {
+                StoredValue::Int(number) => zero_extended(itoa::Buffer::new().format(number).as_bytes(), min_length),
+                StoredValue::Inline(text) => zero_extended(text, min_length),
+                StoredValue::InlineOwned(text) => zero_extended(&text, min_length),
+                StoredValue::Growing(text) => text,
+                StoredValue::Shared(text) => match text.try_into_mut() {
+                    Ok(text) => text,
+                    Err(shared) => zero_extended(&shared, min_length),
+                },
+                StoredValue::Packed(kind, _) | StoredValue::PackedOwned(kind, _) => {
+                    unreachable!("a {} is changed as a string", kind.name())
+                }
+                StoredValue::Object(object) => unreachable!("a {} is changed as a string", object.kind().name()),
+            };
+            self.replace(StoredValue::Growing(text), self.has_expiry());
+        }
+        let shape = self.shape();
+        // SAFETY: the encoding is `Growing` here, so the value is a `BytesMut`, and `&mut self` makes the reference
+        // exclusive.
+        let text = unsafe { &mut *self.block().add(shape.value_at).cast::<BytesMut>() };
+        if text.len() < min_length {
+            text.resize(min_length, 0);
+        }
+        text
+    }
+
+    /// Returns a copy of the value. A large string is shared instead of copied.
+    pub fn shared_value(&mut self) -> Value {
+        self.share();
+        match self.value() {
+            ValueRef::Str(StrRef::Int(number)) => Value::Int(number),
+            ValueRef::Str(StrRef::Inline(text)) => Value::Str(Bytes::copy_from_slice(text)),
+            ValueRef::Str(StrRef::Shared(text)) => Value::Str(text.clone()),
+            ValueRef::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
+            ValueRef::Object(object) => Value::Object(Box::new(object.clone())),
+        }
+    }
+
+    /// Returns a new entry with the same key and a copy of the value.
+    pub fn duplicate(&mut self) -> Entry {
+        self.share();
+        let value = match self.value() {
+            ValueRef::Str(StrRef::Int(number)) => StoredValue::Int(number),
+            ValueRef::Str(StrRef::Inline(text)) if Encoding::of(self.word()) == Encoding::Inline => {
+                StoredValue::Inline(text)
+            }
+            ValueRef::Str(StrRef::Inline(text)) => StoredValue::Growing(text.into()),
+            ValueRef::Str(StrRef::Shared(text)) => StoredValue::Shared(text.clone()),
+            ValueRef::Packed(kind, bytes) => StoredValue::Packed(kind, bytes),
+            ValueRef::Object(object) => StoredValue::Object(Box::new(object.clone())),
+        };
+        let mut copy = Self::from_stored(self.tag(), self.key(), value, self.expire_at_ms(), self.clock());
+        copy.set_word(copy.word() | self.word() & CHANGED);
+        copy
+    }
+
+    /// Consumes the entry and returns its value.
+    pub fn into_value(mut self) -> Value {
+        match self.take_value() {
+            StoredValue::Int(number) => Value::Int(number),
+            StoredValue::Inline(text) => Value::Str(Bytes::copy_from_slice(text)),
+            StoredValue::InlineOwned(text) | StoredValue::Shared(text) => Value::Str(text),
+            StoredValue::Growing(text) => Value::Str(text.freeze()),
+            StoredValue::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
+            StoredValue::PackedOwned(kind, bytes) => Value::Packed(kind, bytes),
+            StoredValue::Object(object) => Value::Object(object),
+        }
+    }
+
+    /// Returns the encoding name that OBJECT ENCODING reports.
+    pub fn encoding(&self) -> &'static str {
+        let word = self.word();
+        match Encoding::of(word) {
+            Encoding::Int => "int",
+            Encoding::Inline if word & CHANGED == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
+            Encoding::Inline | Encoding::Shared | Encoding::Growing => RAW,
+            Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
+                match self.value() {
+                    ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
+                    ValueRef::Str(_) | ValueRef::Object(_) => unreachable!("a packed encoding holds bytes"),
+                }
+            }
+            Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => match self.value() {
+                ValueRef::Object(object) => object.encoding(),
+                ValueRef::Str(_) | ValueRef::Packed(..) => unreachable!("a full encoding holds an object"),
+            },
+        }
+    }
+
+    /// Returns the total size of the entry's allocations, rounded as the allocator rounds them.
+    pub fn heap_bytes(&self) -> usize {
+        let shape = self.shape();
+        // SAFETY: each arm reads the type that the encoding specifies.
+        let own = unsafe {
+            let value = self.block().add(shape.value_at);
+            match Encoding::of(self.word()) {
+                Encoding::Int | Encoding::Inline => 0,
+                Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => 0,
+                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                    good_size(size_of::<Object>()) + (*value.cast::<*mut Object>().read_unaligned()).heap_bytes()
+                }
+                Encoding::Shared => good_size((*value.cast::<Bytes>()).len()),
+                Encoding::Growing => good_size((*value.cast::<BytesMut>()).capacity()),
+            }
+        };
+        good_size(shape.size) + own
+    }
+
+    #[inline]
+    fn write_expiry(&mut self, expire_at_ms: Option<u64>) {
+        self.assert_not_lent();
+        if let Some(at_ms) = expire_at_ms {
+            debug_assert!(self.has_expiry());
+            let at = self.lengths().header_bytes();
+            // SAFETY: the caller has made room for the expiry field.
+            unsafe { self.block().add(at).cast::<u64>().write_unaligned(at_ms) }
+        }
+    }
+
+    /// Moves the value out, leaving an empty inline value and shrinking the block to fit.
+    fn take_value(&mut self) -> StoredValue<'static> {
+        self.assert_not_lent();
+        let shape = self.shape();
+        // SAFETY: each arm moves out the type that the encoding specifies, and `forget_value` then marks the value as
+        // empty.
+        unsafe {
+            let value = self.block().add(shape.value_at);
+            let taken = match Encoding::of(self.word()) {
+                Encoding::Int => StoredValue::Int(value.cast::<i64>().read_unaligned()),
+                Encoding::Inline => {
+                    let text = std::slice::from_raw_parts(value, shape.size - shape.value_at);
+                    StoredValue::InlineOwned(Bytes::copy_from_slice(text))
+                }
+                Encoding::Shared => StoredValue::Shared(value.cast::<Bytes>().read()),
+                Encoding::Growing => StoredValue::Growing(value.cast::<BytesMut>().read()),
+                form @ (Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash) => {
+                    let bytes = std::slice::from_raw_parts(value, shape.size - shape.value_at);
+                    StoredValue::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
+                }
+                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                    StoredValue::Object(Box::from_raw(value.cast::<*mut Object>().read_unaligned()))
+                }
+            };
+            self.forget_value(shape);
+            taken
+        }
+    }
+
+    /// Replaces the value with an empty inline one, without dropping the old value.
+    ///
+    /// # Safety
+    /// `shape` is the current shape, and anything the value owned has been moved out or dropped.
+    unsafe fn forget_value(&mut self, shape: Shape) {
+        let empty = Shape::new(Lengths { value: 0, ..shape.lengths }, self.has_expiry(), Encoding::Inline);
+        // SAFETY: the block shrinks to the header and key, and the header is rewritten to match.
+        unsafe {
+            self.resize_block(shape.size, empty.size);
+            self.write_value(empty, StoredValue::Inline(&[]));
+        }
+    }
+
+    /// Replaces the value, and adds or removes the expiry field. If the field is added, the caller must write it.
+    #[inline]
+    fn replace(&mut self, value: StoredValue<'_>, with_expiry: bool) {
+        self.assert_not_lent();
+        let old = self.shape();
+        let Some(lengths) = old.lengths.with_value(value.inline_length()) else {
+            return self.reallocate_wide(value, with_expiry);
+        };
+        let new = Shape::new(lengths, with_expiry, value.encoding());
+        // SAFETY: the old value is dropped once. The block fits the larger shape while the key moves, and has the new
+        // shape when the header is written.
+        unsafe {
+            self.drop_owned(old);
+            if new.size > old.size {
+                self.resize_block(old.size, new.size);
+            }
+            if new.key_at != old.key_at {
+                let block = self.block();
+                ptr::copy(block.add(old.key_at), block.add(new.key_at), lengths.key);
+                self.flip_expiry_bit();
+            }
+            if new.size < old.size {
+                self.resize_block(old.size, new.size);
+            }
+            self.write_value(new, value);
+        }
+    }
+
+    /// Replaces the value by reallocating the entry with a wide header.
+    #[cold]
+    fn reallocate_wide(&mut self, value: StoredValue<'_>, with_expiry: bool) {
+        let expire_at_ms = with_expiry.then(|| self.expire_at_ms().unwrap_or_default());
+        let mut wide = Self::from_stored(self.tag(), self.key(), value, expire_at_ms, self.clock());
+        wide.set_mark(self.mark());
+        *self = wide;
+    }
+
+    /// Adds or removes the expiry field. Key and value shift together by 8 bytes, which preserves the value's
+    /// alignment.
+    fn shift_for_expiry(&mut self) {
+        self.assert_not_lent();
+        let old = self.shape();
+        let new = Shape::new(old.lengths, !self.has_expiry(), Encoding::of(self.word()));
+        // SAFETY: the block fits the larger shape while the data after the header moves. Flipping the expiry bit then
+        // makes the pointer match the block.
+        unsafe {
+            if new.size > old.size {
+                self.resize_block(old.size, new.size);
+            }
+            let block = self.block();
+            ptr::copy(block.add(old.key_at), block.add(new.key_at), old.size - old.key_at);
+            if new.size < old.size {
+                self.resize_block(old.size, new.size);
+            }
+        }
+        self.flip_expiry_bit();
+    }
+
+    fn flip_expiry_bit(&mut self) {
+        self.set_bits(self.tagged.addr().get() & !ADDRESS ^ EXPIRY_BIT);
+    }
+
+    fn set_bits(&mut self, bits: usize) {
+        let block = self.tagged.as_ptr().map_addr(|address| address & ADDRESS | bits);
+        let Some(tagged) = NonNull::new(block) else { unreachable!("a block at address 0") };
+        self.tagged = tagged;
+    }
+
+    /// # Safety
+    /// `old` is the block's current size, and the caller must update the header to match `new`.
+    #[inline]
+    unsafe fn resize_block(&mut self, old: usize, new: usize) {
+        if old == new {
+            return;
+        }
+        // SAFETY: the block was allocated with the layout of `old`; sizes are not 0.
+        let moved = unsafe { alloc::realloc(self.block(), layout(old), new) };
+        let Some(moved) = NonNull::new(moved) else { alloc::handle_alloc_error(layout(new)) };
+        self.tagged = tag_pointer(moved, self.tagged.addr().get() & !ADDRESS);
+    }
+
+    /// Writes the value, its encoding and the lengths.
+    ///
+    /// # Safety
+    /// The block matches `shape`, which was computed for this value, and holds no value that owns memory.
+    #[inline]
+    unsafe fn write_value(&mut self, shape: Shape, value: StoredValue<'_>) {
+        let word = self.word() & (CLOCK_MASK | MARK_MASK) | (value.encoding() as u32) << Encoding::SHIFT;
+        self.set_word(word);
+        // SAFETY: guaranteed by the caller. The shape aligns the offset for a `Bytes` or `BytesMut`.
+        unsafe {
+            shape.lengths.write(self.block());
+            let at = self.block().add(shape.value_at);
+            match value {
+                StoredValue::Int(number) => at.cast::<i64>().write_unaligned(number),
+                StoredValue::Inline(text) | StoredValue::Packed(_, text) => {
+                    ptr::copy_nonoverlapping(text.as_ptr(), at, text.len())
+                }
+                StoredValue::InlineOwned(text) | StoredValue::PackedOwned(_, text) => {
+                    ptr::copy_nonoverlapping(text.as_ptr(), at, text.len())
+                }
+                StoredValue::Object(object) => at.cast::<*mut Object>().write_unaligned(Box::into_raw(object)),
+                StoredValue::Shared(text) => at.cast::<Bytes>().write(text),
+                StoredValue::Growing(text) => at.cast::<BytesMut>().write(text),
+            }
+        }
+    }
+
+    /// # Safety
+    /// `shape` is the current shape. The caller must then overwrite the value or free the block.
+    #[inline]
+    unsafe fn drop_owned(&mut self, shape: Shape) {
+        // SAFETY: drops the type that the encoding specifies, exactly once.
+        unsafe {
+            let value = self.block().add(shape.value_at);
+            match Encoding::of(self.word()) {
+                Encoding::Int | Encoding::Inline => {}
+                Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {}
+                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                    lazy_free::free_later(Box::from_raw(value.cast::<*mut Object>().read_unaligned()));
+                }
+                Encoding::Shared => value.cast::<Bytes>().drop_in_place(),
+                Encoding::Growing => value.cast::<BytesMut>().drop_in_place(),
+            }
+        }
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        if self.is_lent() {
+            return;
+        }
+        let shape = self.shape();
+        // SAFETY: the entry owns the block, which has this shape. It is not lent, so no other shard refers to it.
+        unsafe {
+            self.drop_owned(shape);
+            alloc::dealloc(self.block(), layout(shape.size));
+        }
+    }
+}
+
+#[inline]
+fn tag_pointer(block: NonNull<u8>, bits: usize) -> NonNull<u8> {
+    // Linux returns addresses above 48 bits only on explicit request.
+    assert!(block.addr().get() <= ADDRESS, "an address of more than 48 bits");
+    block.map_addr(|address| address | bits)
+}
+
+fn zero_extended(text: &[u8], min_length: usize) -> BytesMut {
+    let mut long = BytesMut::zeroed(text.len().max(min_length));
+    long[..text.len()].copy_from_slice(text);
+    long
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,115 @@
+//! Cursor-based iteration over keys in position order, for SCAN, KEYS and DIGEST.
+//!
+//! The cursor is the position to resume from, so a walk is stateless and unaffected by splits and merges between calls.
+//! A key has a fixed position, and every position is passed once.
+//!
+//! Invariants
+//! - A walk stops only at positions that a client's cursor can express ([`cursor_of`]). Keys between two such positions
+//!   are returned together.
+//! - Any number is a valid cursor. Below the shard's range it means the start, and above it the end.
+//! - A call visits `count` entries plus those that share the last entry's cursor, and hashes at most one more segment.
+//!
+//! Shards share the cursor space. A walk over the node switches shards at slot boundaries, at a
+//! [`first_position`](super::first_position).
+
+use super::entry::Entry;
+use super::{Keyspace, Kind, slot_at};
+use crate::slots::SLOTS;
+
+/// Where a walk resumes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// A cursor within this shard. Never 0.
+    At(u64),
+    /// This shard's part of the requested range is complete.
+    End,
+}
+
+/// A key visited by a scan.
+pub struct ScannedKey<'a> {
+    pub key: &'a [u8],
+    pub kind: Kind,
+    /// Whether the key has expired and must be hidden from clients.
+    pub is_due: bool,
+}
+
+/// Number of empty segments that a call may skip, per requested entry, before it returns.
+const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
+
+/// Width of a client's cursor: the slot and 32 bits of the hash. Clients store cursors in doubles, which are exact
+/// below 2^53, and Lua and PHP print doubles with 14 digits, which are exact below 2^46.
+const CURSOR_BITS: u32 = 46;
+const DROPPED_BITS: u32 = u64::BITS - CURSOR_BITS;
+
+/// Returns the client's cursor for the position at which a walk stopped.
+pub fn cursor_of(position: u64) -> u64 {
+    position >> DROPPED_BITS
+}
+
+/// Returns the position at which a client's cursor resumes a walk. An oversized cursor maps to the end.
+pub fn position_of(cursor: u64) -> u64 {
+    cursor.saturating_mul(1 << DROPPED_BITS)
+}
+
+impl Keyspace {
+    /// Visits about `count` entries, starting at `cursor`.
+    pub fn scan(&self, db: usize, cursor: u64, count: usize, now_ms: u64, emit: impl FnMut(ScannedKey<'_>)) -> Next {
+        self.scan_below(db, cursor, SLOTS, count, now_ms, emit)
+    }
+
+    /// Visits about `count` entries, starting at `cursor` and stopping before slot `end`.
+    pub fn scan_below(
+        &self,
+        db: usize,
+        cursor: u64,
+        end: u16,
+        count: usize,
+        now_ms: u64,
+        mut emit: impl FnMut(ScannedKey<'_>),
+    ) -> Next {
+        self.walk(db, cursor, end, count, |entry| {
+            emit(ScannedKey { key: entry.key(), kind: entry.kind(), is_due: entry.is_due(now_ms) });
+        })
+    }
+
+    pub(super) fn walk(&self, db: usize, cursor: u64, end: u16, count: usize, mut visit: impl FnMut(&Entry)) -> Next {
+        let table = &self.tables[db];
+        let mut left = count.max(1);
+        let mut empty_left = left.saturating_mul(EMPTY_SEGMENTS_PER_ENTRY);
+        let is_below = |position: &u64| slot_at(*position) < end;
+        let mut at = table.start_position(cursor).filter(is_below);
+        let mut sorted: Vec<(u64, &Entry)> = Vec::new();
+        while let Some(from) = at {
+            let (number, last) = table.segment_at(from);
+            let segment = table.segment(number);
+            sorted.clear();
+            segment.iter().for_each(Entry::prefetch);
+            let placed = segment.iter().map(|entry| (self.hasher.position(entry.key()), entry));
+            sorted.extend(placed.filter(|(position, _)| *position >= from && is_below(position)));
+            sorted.sort_unstable_by_key(|(position, _)| *position);
+            if sorted.is_empty() {
+                empty_left = empty_left.saturating_sub(1);
+            }
+            for group in sorted.chunk_by(|a, b| cursor_of(a.0) == cursor_of(b.0)) {
+                let start = position_of(cursor_of(group[0].0));
+                // A group that starts before this segment is already partly visited, so the walk cannot stop at it.
+                if left == 0 && start >= from {
+                    return Next::At(start);
+                }
+                group.iter().for_each(|(_, entry)| visit(entry));
+                left = left.saturating_sub(group.len());
+            }
+            at = table.position_after(last).filter(is_below);
+            if let Some(next) = at
+                && (left == 0 || empty_left == 0)
+                && position_of(cursor_of(next)) == next
+            {
+                return Next::At(next);
+            }
+        }
+        Next::End
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,509 @@
+//! A point-in-time snapshot of the keyspace, without a fork or a second copy. That point in time is called the *cut*.
+//!
+//! Starting a snapshot only stores its epoch in each table. A segment is *pending* while its version is below that
+//! epoch. A background walk serialises pending segments. Before an entry of a pending segment is changed, it is
+//! serialised and *marked*. New entries of such a segment are marked too. The walk skips marked entries and clears
+//! their marks.
+//!
+//! Invariants
+//! - Every key present at the cut is written once, with the value and expiry that it had then. No other key is written.
+//! - Every update, insertion and removal first calls [`Keyspace::before_change`] or [`Keyspace::before_insert`]. Access
+//!   clock updates, lending, and re-encoding of the same value are exempt.
+//! - Both halves of a split inherit the version. A pending segment is never merged with a non-pending one.
+//! - A table that is flushed during the snapshot is handed to the snapshot, which frees its segments as it writes them.
+//! - A table without a cut has no pending segment.
+//! - Only pending segments hold marks of this snapshot. There are three mark values, which distinguish current marks
+//!   from stale ones (left by an aborted snapshot, or on entries that were lent when the walk passed). If no value is
+//!   known to be unused, the snapshot uses no marks, and a change serialises the whole segment.
+//!
+//! Keys that have expired at the cut are written too, because their deletion is ordered after it.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+use super::entry::Entry;
+use super::eviction::{Policy, PolicyKind};
+use super::hash::{Hasher, KeyHash};
+use super::segment::Segment;
+use super::space::Garbage;
+use super::table::{EntryPlace, Table};
+use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
+use crate::rdb::{Access, Compression, LargeWriter, Piece, SplitMode, is_large, write_record};
+use crate::slots;
+use crate::types::Object;
+
+/// A chunk is closed once it reaches this size. Only a single very large record makes it much larger.
+pub const CHUNK_BYTES: usize = 64 << 10;
+/// Extra capacity, so that the last record of a chunk usually fits without reallocation.
+const CHUNK_SLACK: usize = 4 << 10;
+
+/// Maximum open chunks. Each database has its own, and this limit bounds memory when there are many databases.
+const MAX_OPEN_CHUNKS: usize = 8;
+
+/// Backpressure threshold: with this many bytes queued, writers wait until the consumer catches up.
+pub const BACKLOG_BYTES: usize = 4 << 20;
+
+/// Number of distinct non-zero mark values.
+const MARKS: u64 = 3;
+
+/// Cost of visiting a segment, charged against the byte budget.
+const SEGMENT_BYTES: usize = 256;
+
+/// A table's progress in the running snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SnapshotProgress {
+    /// Segments with a lower version have yet to be written.
+    pub epoch: u64,
+    /// The table's database number at the cut.
+    db: u32,
+    /// The position at which the walk resumes.
+    at: u64,
+}
+
+/// Consecutive snapshot records of one database.
+#[derive(Debug)]
+pub struct SnapshotChunk {
+    pub db: u32,
+    pub records: u64,
+    /// A slot range that contains all keys of the chunk.
+    pub slots: RangeInclusive<u16>,
+    /// Whether the last record continues in the next chunk.
+    pub open: bool,
+    pub bytes: Vec<u8>,
+}
+
+/// Counters of the data that a snapshot has written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotStats {
+    /// Segments that the walk has written.
+    pub walked_segments: u64,
+    /// Keys written ahead of the walk because they were about to change.
+    pub forced_keys: u64,
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+/// Whether a walk has finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Walk {
+    More,
+    Done,
+}
+
+/// The state of the running snapshot.
+#[derive(Debug)]
+pub struct Snapshot {
+    writer: RecordWriter,
+    /// The mark value for entries, or `None` if this snapshot uses no marks.
+    mark: Option<u8>,
+    /// Whether some mark could not be cleared.
+    leaves_marks: bool,
+    /// Tables flushed since the cut, each with its own progress.
+    detached: Vec<Table>,
+    open: Vec<SnapshotChunk>,
+    closed: VecDeque<SnapshotChunk>,
+    /// Large values still to be written, as of the cut. The first may be partly written.
+    large: VecDeque<LargeValue>,
+    /// Completed chunks of large values.
+    closed_large: VecDeque<SnapshotChunk>,
+    /// Whether the most recently taken chunk ends in the middle of a record.
+    mid_record: bool,
+    /// Bytes of all chunks, open and closed.
+    queued_bytes: usize,
+    stats: SnapshotStats,
+    /// The database being walked. The walk has finished all lower-numbered tables.
+    walk_db: usize,
+    walk: Walk,
+}
+
+/// A large value that is being written incrementally.
+#[derive(Debug)]
+struct LargeValue {
+    db: u32,
+    slot: u16,
+    writer: LargeWriter,
+}
+
+/// The settings for serialising entries as records.
+#[derive(Debug)]
+struct RecordWriter {
+    compression: Compression,
+    pieces: SplitMode,
+    policy: Policy,
+    now_ms: u64,
+}
+
+impl RecordWriter {
+    #[inline]
+    fn write(&self, out: &mut Vec<u8>, entry: &Entry) {
+        let value = entry.value();
+        let compression = match value {
+            // Compressing a large value would stall the write that triggered its serialisation.
+            ValueRef::Str(StrRef::Shared(_)) => Compression::None,
+            ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES => Compression::None,
+            ValueRef::Str(StrRef::Inline(_) | StrRef::Int(_)) => self.compression,
+            ValueRef::Packed(..) => self.compression,
+            ValueRef::Object(_) => Compression::None,
+        };
+        write_record(out, entry.key(), value, entry.expire_at_ms(), self.access(entry), compression);
+    }
+
+    /// Returns the entry's idle time or frequency. As in Redis, it is saved only if the eviction policy uses it.
+    #[inline]
+    fn access(&self, entry: &Entry) -> Access {
+        match self.policy.kind {
+            PolicyKind::AllKeysLru | PolicyKind::VolatileLru => {
+                Access::IdleSeconds(Policy::idle_ms(entry.clock(), self.now_ms) / 1000)
+            }
+            PolicyKind::AllKeysLfu | PolicyKind::VolatileLfu => {
+                Access::Frequency(self.policy.frequency(entry.clock(), self.now_ms))
+            }
+            PolicyKind::NoEviction | PolicyKind::AllKeysRandom => Access::Unknown,
+            PolicyKind::VolatileRandom | PolicyKind::VolatileTtl => Access::Unknown,
+        }
+    }
+}
+
+impl Snapshot {
+    fn new(writer: RecordWriter, mark: Option<u8>) -> Self {
+        Self {
+            writer,
+            mark,
+            leaves_marks: false,
+            detached: Vec::new(),
+            open: Vec::new(),
+            closed: VecDeque::new(),
+            large: VecDeque::new(),
+            closed_large: VecDeque::new(),
+            mid_record: false,
+            queued_bytes: 0,
+            stats: SnapshotStats::default(),
+            walk_db: 0,
+            walk: Walk::More,
+        }
+    }
+
+    /// Writes the unwritten entries of a segment and clears their marks. `slots` contains all of its keys. Returns the
+    /// bytes written.
+    fn write_segment(&mut self, db: u32, slots: RangeInclusive<u16>, segment: &mut Segment) -> usize {
+        let before = self.queued_bytes;
+        let mut chunk = self.take_open(db);
+        for entry in segment.iter_mut() {
+            let mark = entry.mark();
+            if mark != 0 {
+                if entry.is_lent() {
+                    self.leaves_marks = true;
+                } else {
+                    entry.set_mark(0);
+                }
+                if self.mark == Some(mark) {
+                    continue;
+                }
+            }
+            chunk = self.write_entry(chunk, &slots, entry);
+        }
+        self.keep_open(chunk);
+        self.queued_bytes - before
+    }
+
+    /// Appends an entry to a chunk. Returns the chunk to use for the next entry.
+    #[inline]
+    fn write_entry(&mut self, mut chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
+        if let ValueRef::Object(object) = entry.value()
+            && is_large(object)
+        {
+            self.defer_large_value(chunk.db, object, entry);
+            return chunk;
+        }
+        let length = chunk.bytes.len();
+        self.writer.write(&mut chunk.bytes, entry);
+        chunk.records += 1;
+        chunk.widen(slots);
+        let written = chunk.bytes.len() - length;
+        self.queued_bytes += written;
+        self.stats.keys += 1;
+        self.stats.bytes += written as u64;
+        if chunk.bytes.len() < CHUNK_BYTES {
+            return chunk;
+        }
+        let next = SnapshotChunk::new(chunk.db);
+        self.closed.push_back(chunk);
+        next
+    }
+
+    /// Captures the current state of a large value, to be written incrementally.
+    #[cold]
+    fn defer_large_value(&mut self, db: u32, object: &Object, entry: &Entry) {
+        let RecordWriter { pieces, .. } = self.writer;
+        let access = self.writer.access(entry);
+        let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, pieces);
+        self.large.push_back(LargeValue { db, slot: slots::slot_of(entry.key()), writer });
+        self.stats.keys += 1;
+    }
+
+    /// Writes one chunk of the first large value. Returns the bytes written.
+    fn write_large(&mut self) -> usize {
+        let Some(large) = self.large.front_mut() else { return 0 };
+        let mut chunk = SnapshotChunk::new(large.db);
+        let piece = large.writer.step(&mut chunk.bytes, CHUNK_BYTES);
+        let written = chunk.bytes.len();
+        self.queued_bytes += written;
+        self.stats.bytes += written as u64;
+        chunk.widen(&(large.slot..=large.slot));
+        chunk.records = 1;
+        chunk.open = piece == Piece::Open;
+        if piece == Piece::Last {
+            self.large.pop_front();
+        }
+        self.closed_large.push_back(chunk);
+        written
+    }
+
+    /// Takes the oldest complete chunk. The chunks of one record are always consecutive.
+    fn take_closed(&mut self) -> Option<SnapshotChunk> {
+        let next = if self.mid_record { None } else { self.closed.pop_front() };
+        let chunk = next.or_else(|| self.closed_large.pop_front())?;
+        self.mid_record = chunk.open;
+        Some(chunk)
+    }
+
+    /// Takes the database's open chunk, or creates one.
+    fn take_open(&mut self, db: u32) -> SnapshotChunk {
+        match self.open.iter().position(|chunk| chunk.db == db) {
+            Some(index) => self.open.swap_remove(index),
+            None => SnapshotChunk::new(db),
+        }
+    }
+
+    fn keep_open(&mut self, chunk: SnapshotChunk) {
+        if chunk.records == 0 {
+            return;
+        }
+        if self.open.len() == MAX_OPEN_CHUNKS {
+            let full = self.open.swap_remove(0);
+            self.closed.push_back(full);
+        }
+        self.open.push(chunk);
+    }
+
+    /// Advances the walk over a live table by one segment, writing it if it is pending. Returns the bytes written.
+    fn walk_next_segment(&mut self, hasher: &Hasher, table: &mut Table, cut: SnapshotProgress) -> usize {
+        let (number, last) = table.segment_at(table.clamp_position(cut.at));
+        let mut written = 0;
+        if table.is_unwritten(number) {
+            table.segment(number).iter().for_each(Entry::prefetch);
+            written = self.write_whole(hasher, table, number, cut);
+            self.stats.walked_segments += 1;
+        }
+        table.cut = table.position_after(last).map(|at| SnapshotProgress { at, ..cut });
+        written
+    }
+
+    fn write_whole(&mut self, hasher: &Hasher, table: &mut Table, number: u32, cut: SnapshotProgress) -> usize {
+        let slots = table.slots_of(hasher, table.segment(number));
+        let segment = table.segment_mut(number);
+        segment.version = cut.epoch;
+        self.write_segment(cut.db, slots, segment)
+    }
+
+    /// Frees one segment of the last flushed table, writing it first if it is pending. Returns the bytes written.
+    fn pop_segment(&mut self, hasher: &Hasher) -> usize {
+        let Some(table) = self.detached.last_mut() else { return 0 };
+        let (Some(cut), Some(mut segment)) = (table.cut, table.pop_segment()) else {
+            self.detached.pop();
+            return 0;
+        };
+        if segment.version >= cut.epoch || segment.len() == 0 {
+            return 0;
+        }
+        segment.iter().for_each(Entry::prefetch);
+        let slots = table.slots_of(hasher, &segment);
+        self.stats.walked_segments += 1;
+        self.write_segment(cut.db, slots, &mut segment)
+    }
+
+    /// Writes the pending entry at `place` before it is modified.
+    fn write_before_change(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
+        let before = self.stats.keys;
+        match self.mark {
+            None => drop(self.write_whole(hasher, table, place.segment, cut)),
+            Some(mark) => {
+                let entry = table.entry_mut(place);
+                if entry.mark() != mark {
+                    let slot = slots::slot_of(entry.key());
+                    let chunk = self.take_open(cut.db);
+                    let chunk = self.write_entry(chunk, &(slot..=slot), entry);
+                    self.keep_open(chunk);
+                    entry.set_mark(mark);
+                }
+            }
+        }
+        self.stats.forced_keys += self.stats.keys - before;
+    }
+}
+
+impl SnapshotChunk {
+    fn new(db: u32) -> Self {
+        // An empty range.
+        let slots = RangeInclusive::new(u16::MAX, 0);
+        Self { db, records: 0, slots, open: false, bytes: Vec::with_capacity(CHUNK_BYTES + CHUNK_SLACK) }
+    }
+
+    fn widen(&mut self, slots: &RangeInclusive<u16>) {
+        self.slots = *self.slots.start().min(slots.start())..=*self.slots.end().max(slots.end());
+    }
+}
+
+impl Keyspace {
+    /// Starts a snapshot with the current moment as its cut. The cost is independent of the number of keys. No entry
+    /// may be checked out for writing, and no other snapshot may be running. `pieces` selects how large values are
+    /// written.
+    pub fn begin_snapshot(&mut self, compression: Compression, pieces: SplitMode, policy: &Policy, now_ms: u64) {
+        debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
+        debug_assert!(self.checked_out.iter().all(|away| *away == 0), "keys are checked out at the cut");
+        self.epoch += 1;
+        for (db, table) in self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0) {
+            table.cut = Some(SnapshotProgress { epoch: self.epoch, db: db as u32, at: 0 });
+        }
+        let ambiguous = self.stale_marks.is_some_and(|oldest| self.epoch - oldest >= MARKS);
+        let mark = (!ambiguous).then_some((self.epoch % MARKS) as u8 + 1);
+        let writer = RecordWriter { compression, pieces, policy: *policy, now_ms };
+        self.snapshot = Some(Box::new(Snapshot::new(writer, mark)));
+    }
+
+    /// Advances the walk by about `budget` bytes of records. Flushed tables go first, to free their memory early.
+    pub fn snapshot_some(&mut self, budget: usize) -> Walk {
+        let Some(snapshot) = &mut self.snapshot else { return Walk::Done };
+        let mut spent = 0;
+        while spent < budget {
+            spent += SEGMENT_BYTES;
+            if !snapshot.large.is_empty() {
+                spent += snapshot.write_large();
+            } else if !snapshot.detached.is_empty() {
+                spent += snapshot.pop_segment(&self.hasher);
+            } else if let Some(table) = self.tables.get_mut(snapshot.walk_db) {
+                match table.cut {
+                    Some(cut) => spent += snapshot.walk_next_segment(&self.hasher, table, cut),
+                    None => snapshot.walk_db += 1,
+                }
+            } else {
+                snapshot.closed.extend(std::mem::take(&mut snapshot.open));
+                snapshot.walk = Walk::Done;
+                break;
+            }
+        }
+        snapshot.walk
+    }
+
+    /// Takes the oldest complete chunk.
+    pub fn take_chunk(&mut self) -> Option<SnapshotChunk> {
+        let snapshot = self.snapshot.as_deref_mut()?;
+        let chunk = snapshot.take_closed()?;
+        snapshot.queued_bytes -= chunk.bytes.len();
+        Some(chunk)
+    }
+
+    /// Returns the bytes that are serialised but not yet taken.
+    pub fn queued_bytes(&self) -> usize {
+        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.queued_bytes)
+    }
+
+    /// Returns whether so much data is queued that writers should wait.
+    pub fn snapshot_backlogged(&self) -> bool {
+        self.queued_bytes() >= BACKLOG_BYTES
+    }
+
+    /// Returns whether a snapshot is active. A finished snapshot stays active until [`Keyspace::end_snapshot`].
+    pub fn has_snapshot(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    pub fn snapshot_stats(&self) -> SnapshotStats {
+        self.snapshot.as_ref().map_or_else(SnapshotStats::default, |snapshot| snapshot.stats)
+    }
+
+    /// Ends the snapshot, complete or not, and drops the chunks not yet taken. Returns the remains of flushed tables
+    /// for the caller to free.
+    pub fn end_snapshot(&mut self) -> Garbage {
+        self.tables.iter_mut().for_each(|table| table.cut = None);
+        let Some(snapshot) = self.snapshot.take() else { return Garbage::new(Vec::new()) };
+        self.stale_marks = match (snapshot.walk, snapshot.leaves_marks) {
+            // A complete walk has also cleared the marks of earlier snapshots.
+            (Walk::Done, false) => None,
+            (Walk::Done, true) => Some(self.stale_marks.unwrap_or(self.epoch)),
+            (Walk::More, _) => Some(self.stale_marks.unwrap_or(self.epoch)),
+        };
+        Garbage::new(snapshot.detached)
+    }
+
+    /// Disables marks until a complete snapshot has cleared them, because entries may carry stale marks of any value.
+    pub(super) fn distrust_marks(&mut self) {
+        self.stale_marks.get_or_insert(self.epoch);
+        self.epoch += MARKS;
+    }
+
+    /// Must be called before the entry at `place` is modified in any way.
+    #[inline]
+    pub(super) fn before_change(&mut self, db: usize, place: EntryPlace) {
+        if self.snapshot.is_some() {
+            self.write_before_change(db, place);
+        }
+    }
+
+    /// Must be called before an entry is inserted under this hash.
+    #[inline]
+    pub(super) fn before_insert(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
+        if self.snapshot.is_some() {
+            self.mark_new(db, hash, entry);
+        }
+    }
+
+    #[cold]
+    fn write_before_change(&mut self, db: usize, place: EntryPlace) {
+        let table = &mut self.tables[db];
+        let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
+        if table.is_unwritten(place.segment) {
+            snapshot.write_before_change(&self.hasher, table, place, cut);
+        }
+    }
+
+    #[cold]
+    fn mark_new(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
+        let table = &mut self.tables[db];
+        let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
+        let number = table.segment_of(hash);
+        if !table.is_unwritten(number) {
+            return;
+        }
+        match snapshot.mark {
+            Some(mark) => entry.set_mark(mark),
+            None => {
+                let before = snapshot.stats.keys;
+                snapshot.write_whole(&self.hasher, table, number, cut);
+                snapshot.stats.forced_keys += snapshot.stats.keys - before;
+            }
+        }
+    }
+
+    /// Restarts the snapshot's pass over the databases, after they have been reordered.
+    pub(super) fn restart_snapshot_walk(&mut self) {
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.walk_db = 0;
+        }
+    }
+
+    /// Retires a flushed table. A snapshot that has not finished writing the table keeps it. Otherwise it is returned
+    /// as garbage.
+    pub(super) fn retire_table(&mut self, table: Table) -> Garbage {
+        match &mut self.snapshot {
+            Some(snapshot) if table.cut.is_some() => {
+                snapshot.detached.push(table);
+                Garbage::new(Vec::new())
+            }
+            Some(_) | None => Garbage::new(vec![table]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

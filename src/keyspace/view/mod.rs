@@ -1,0 +1,475 @@
+//! [`KeyView`], the interface through which commands read, write and delete the keys of one database.
+
+pub mod any_type;
+mod claims;
+mod collections;
+
+use claims::Home;
+
+use super::changes::{EventClass, ChangeKind};
+use super::entry::Entry;
+use super::eviction::Policy;
+use super::expiry::{ExpiryMode, is_due, note_expired};
+use super::hash::{Rng, KeyHash};
+use super::space::Keyspace;
+use super::table::{EntryPlace, Table};
+use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueRef, WrongType};
+
+/// A cache of the last key's hash. It stores all of the key's bytes in four words, so a match is exact.
+#[derive(Clone, Copy)]
+struct RecentKey {
+    length: usize,
+    words: [u64; 4],
+    hash: KeyHash,
+}
+
+/// Maximum length of a cached key.
+const RECENT_BYTES: usize = 32;
+
+impl RecentKey {
+    const NONE: Self = Self { length: usize::MAX, words: [0; 4], hash: KeyHash { slot: 0, hash: 0 } };
+
+    /// Packs a key of up to 32 bytes into four words, which overlap for shorter keys.
+    #[inline]
+    fn words(key: &[u8]) -> [u64; 4] {
+        if let (Some(first), Some(last)) = (key.first_chunk::<8>(), key.last_chunk::<8>()) {
+            let inner = key.len() - 8;
+            let word = |at: usize| key[at..].first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            [u64::from_le_bytes(*first), word(inner.min(8)), word(inner.min(16)), u64::from_le_bytes(*last)]
+        } else {
+            let mut bytes = [0; 8];
+            bytes[..key.len()].copy_from_slice(key);
+            [u64::from_le_bytes(bytes), 0, 0, 0]
+        }
+    }
+}
+
+/// One database of one shard, at a fixed time.
+///
+/// An expired key is removed on first access, so no method returns an expired value. Other [`ExpiryMode`]s only hide
+/// the key, or treat it as live.
+pub struct KeyView<'a> {
+    space: &'a mut Keyspace,
+    /// Keys borrowed from other shards, if the running command names any.
+    borrowed: Option<&'a mut Keyspace>,
+    /// The keyspace that holds the most recently accessed key.
+    home: Home,
+    /// Whether a key may be outside `space` even if this shard owns its slot.
+    is_mixed: bool,
+    policy: &'a Policy,
+    now_ms: u64,
+    db: usize,
+    recent: RecentKey,
+    /// The address, length and hash of the key passed to [`KeyView::hint_hash`].
+    known: Option<(*const u8, usize, KeyHash)>,
+}
+
+impl<'v> KeyView<'v> {
+    /// Panics if there is no such database.
+    pub(super) fn new(space: &'v mut Keyspace, db: usize, now_ms: u64, policy: &'v Policy) -> Self {
+        assert!(db < space.tables.len(), "database {db} is out of range 0..{}", space.tables.len());
+        Self {
+            space,
+            borrowed: None,
+            home: Home::Here,
+            is_mixed: false,
+            policy,
+            now_ms,
+            db,
+            recent: RecentKey::NONE,
+            known: None,
+        }
+    }
+
+    /// Adds the keys borrowed from other shards to the view. `borrowed` takes over this keyspace's expiry mode and its
+    /// setting for recording removals.
+    pub fn with_borrowed(self, borrowed: &'v mut Keyspace) -> Self {
+        borrowed.expiry_mode = self.space.expiry_mode;
+        borrowed.removals.set_enabled(self.space.removals.is_on());
+        Self { borrowed: Some(borrowed), is_mixed: true, ..self }
+    }
+}
+
+impl KeyView<'_> {
+    /// Returns the Unix time in milliseconds, which is fixed for the whole command.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Returns whether setting this expiry must delete the key immediately. Always false for commands from a primary:
+    /// however late they are applied, a later one may extend the expiry, and the primary sends deletions explicitly.
+    pub fn is_past(&self, at_ms: u64) -> bool {
+        at_ms <= self.now_ms && self.space.expiry_mode != ExpiryMode::Ignored
+    }
+
+    /// Returns whether commands come from a primary. It has validated them, so they may use forms that clients may not.
+    pub fn is_from_primary(&self) -> bool {
+        self.space.expiry_mode == ExpiryMode::Ignored
+    }
+
+    /// Counts a RESTORE payload that is about to be validated.
+    pub fn count_checked_payload(&mut self) {
+        self.space.stats.checked_payloads += 1;
+    }
+
+    /// Returns the selected database.
+    pub fn db(&self) -> usize {
+        self.db
+    }
+
+    /// Returns the number of databases.
+    pub fn databases(&self) -> usize {
+        self.space.tables.len()
+    }
+
+    /// Returns a view of another database in the same keyspace. Panics if there is no such database.
+    pub fn in_db(&mut self, db: usize) -> KeyView<'_> {
+        let (recent, known, is_mixed) = (self.recent, self.known, self.is_mixed);
+        let borrowed = self.borrowed.as_deref_mut();
+        KeyView { borrowed, recent, known, is_mixed, ..KeyView::new(self.space, db, self.now_ms, self.policy) }
+    }
+
+    /// Supplies the slot of the key that the next calls will use, if the router has already computed it.
+    #[inline]
+    pub fn hint_slot(&mut self, key: &[u8], slot: u16) {
+        debug_assert_eq!(slot, crate::slots::slot_of(key));
+        self.remember(key, RecentKey::words, slot);
+    }
+
+    /// Supplies the precomputed hash of the key that the next calls will use. The key is recognised by its address, so
+    /// it must not move while this view is in use. That holds for a command's arguments.
+    #[inline]
+    pub fn hint_hash(&mut self, key: &[u8], hash: KeyHash) {
+        debug_assert_eq!(hash, self.space.hasher.hash(key));
+        self.known = Some((key.as_ptr(), key.len(), hash));
+    }
+
+    #[inline]
+    fn remember(&mut self, key: &[u8], words: impl Fn(&[u8]) -> [u64; 4], slot: u16) -> KeyHash {
+        let hash = self.space.hasher.hash_in_slot(key, slot);
+        if key.len() <= RECENT_BYTES {
+            self.recent = RecentKey { length: key.len(), words: words(key), hash };
+        }
+        hash
+    }
+
+    /// Returns the key's hash, and selects the keyspace that holds the key for subsequent calls.
+    #[inline]
+    fn hash(&mut self, key: &[u8]) -> KeyHash {
+        let hash = self.find_hash(key);
+        if self.is_mixed || !self.space.slots.contains(hash.slot) {
+            self.find_home(hash, key);
+        }
+        hash
+    }
+
+    #[inline]
+    fn find_hash(&mut self, key: &[u8]) -> KeyHash {
+        if let Some((at, length, hash)) = self.known
+            && at == key.as_ptr()
+            && length == key.len()
+        {
+            return hash;
+        }
+        if key.len() > RECENT_BYTES {
+            return self.space.hasher.hash(key);
+        }
+        let words = RecentKey::words(key);
+        if self.recent.length == key.len() && self.recent.words == words {
+            return self.recent.hash;
+        }
+        self.remember(key, |_| words, crate::slots::slot_of(key))
+    }
+
+    /// Returns the keyspace that holds the most recently accessed key.
+    #[inline]
+    fn space(&mut self) -> &mut Keyspace {
+        if self.home == Home::Here { self.space } else { self.foreign_space() }
+    }
+
+    /// Prepares the entry at `place` for modification. Returns the table and the place to modify.
+    #[inline]
+    fn table_for_write(&mut self, key: &[u8], place: EntryPlace) -> (&mut Table, EntryPlace) {
+        let place = self.place_for_write(key, place);
+        let db = self.db;
+        let space = self.space();
+        space.before_change(db, place);
+        (&mut space.tables[db], place)
+    }
+
+    /// Removes and returns the entry at `place`.
+    fn remove_at(&mut self, hash: KeyHash, key: &[u8], place: EntryPlace) -> Entry {
+        let place = self.place_for_write(key, place);
+        let db = self.db;
+        self.space().remove(db, place, hash)
+    }
+
+    #[inline]
+    fn table(&mut self) -> &mut Table {
+        let db = self.db;
+        &mut self.space().tables[db]
+    }
+
+    /// Records a modification of the most recently accessed key.
+    #[inline]
+    fn modified(&mut self, hash: KeyHash, key: &[u8]) {
+        let db = self.db;
+        self.space().changes.note(db, hash, key, ChangeKind::Modified);
+    }
+
+    /// Returns whether changes may have a listener. Always true with borrowed keys, since only their owners know.
+    #[inline]
+    pub fn is_watched(&self) -> bool {
+        self.borrowed.is_some() || self.space.changes.is_recording()
+    }
+
+    /// Records a keyspace event for a key.
+    #[inline]
+    pub fn event(&mut self, key: &[u8], class: EventClass, name: &'static str) {
+        if self.is_watched() {
+            let hash = self.hash(key);
+            let db = self.db;
+            self.space().changes.note(db, hash, key, ChangeKind::Event(class, name));
+        }
+    }
+
+    /// Records the creation of the most recently accessed key.
+    #[inline]
+    fn created(&mut self, hash: KeyHash, key: &[u8]) {
+        let db = self.db;
+        self.space().changes.note(db, hash, key, ChangeKind::Event(EventClass::New, "new"));
+    }
+
+    /// Returns the key's place if it exists and has not expired.
+    #[inline]
+    fn lookup(&mut self, key: &[u8]) -> Option<EntryPlace> {
+        let hash = self.hash(key);
+        let place = self.table().find(hash, key)?;
+        let (db, now_ms) = (self.db, self.now_ms);
+        let gone = self.space().remove_if_due(db, place, now_ms);
+        (!gone).then_some(place)
+    }
+
+    /// Looks up a live key, and counts a hit or a miss.
+    #[inline]
+    fn lookup_counted(&mut self, key: &[u8]) -> Option<EntryPlace> {
+        let found = self.lookup(key);
+        match found {
+            Some(_) => self.space().stats.hits += 1,
+            None => {
+                self.space().stats.misses += 1;
+                self.event(key, EventClass::KeyMiss, "keymiss");
+            }
+        }
+        found
+    }
+
+    #[inline]
+    fn touch_at(&mut self, place: EntryPlace) {
+        if !self.policy.touches {
+            return;
+        }
+        let (policy, now_ms, db) = (self.policy, self.now_ms, self.db);
+        let space = self.space();
+        let entry = space.tables[db].entry_mut(place);
+        let touched = policy.touched(entry.clock(), now_ms, &mut space.rng);
+        // An LRU clock changes at most once per second, so this usually avoids dirtying the entry's cache line.
+        if touched != entry.clock() {
+            entry.set_clock(touched);
+        }
+    }
+
+    /// Returns whether the key exists. Counts a hit or miss, but does not update the access clock.
+    pub fn exists(&mut self, key: &[u8]) -> bool {
+        self.lookup_counted(key).is_some()
+    }
+
+    /// Returns whether the key exists. Counts a hit or miss, and updates the access clock.
+    pub fn touch(&mut self, key: &[u8]) -> bool {
+        let found = self.lookup_counted(key);
+        if let Some(place) = found {
+            self.touch_at(place);
+        }
+        found.is_some()
+    }
+
+    /// Returns the value's type, without updating statistics or the access clock.
+    pub fn kind(&mut self, key: &[u8]) -> Option<Kind> {
+        let place = self.lookup(key)?;
+        Some(self.table().entry(place).kind())
+    }
+
+    /// Returns the value of any type, without updating statistics or the access clock.
+    pub fn value(&mut self, key: &[u8]) -> Option<ValueRef<'_>> {
+        let place = self.lookup(key)?;
+        Some(self.table().entry(place).value())
+    }
+
+    /// Returns the string at `key` for a read command. Counts a hit or miss, and updates the access clock.
+    #[inline]
+    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
+        match self.lookup_counted(key) {
+            Some(place) => self.string_at(place).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the string at `key` for a write command. Updates the access clock, but counts no hit or miss.
+    #[inline]
+    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
+        match self.lookup(key) {
+            Some(place) => self.string_at(place).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    #[inline]
+    fn string_at(&mut self, place: EntryPlace) -> Result<StrRef<'_>, WrongType> {
+        self.touch_at(place);
+        let entry = self.table().entry_mut(place);
+        if entry.kind() != Kind::String {
+            return Err(WrongType);
+        }
+        entry.share();
+        Ok(entry.string())
+    }
+
+    /// Returns a random number generator for a command that picks elements at random.
+    pub fn rng(&mut self) -> Rng {
+        Rng::new(self.space.rng.next_u64())
+    }
+
+    /// Inserts an entry for a key that appears absent, replacing a hidden expired entry if there is one.
+    fn insert_absent(&mut self, hash: KeyHash, key: &[u8], entry: Entry) {
+        if let Some(place) = self.table().find(hash, key) {
+            self.remove_at(hash, key, place);
+        }
+        self.insert_entry(hash, entry);
+        self.created(hash, key);
+    }
+
+    /// Stores a string, replacing any existing value.
+    pub fn set_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
+        let hash = self.hash(key);
+        let Some(place) = self.table().find(hash, key) else { return self.insert(hash, key, value, expiry) };
+        let entry = self.table().entry(place);
+        let old = entry.expire_at_ms();
+        let due = old.is_some_and(|at_ms| is_due(at_ms, self.now_ms));
+        let replaced = !due || self.space().expiry_mode != ExpiryMode::Own;
+        let expire_at_ms = match expiry {
+            Expiry::None => None,
+            Expiry::Keep => old.filter(|_| replaced),
+            Expiry::AtMs(at_ms) => Some(at_ms),
+        };
+        let (table, place) = self.table_for_write(key, place);
+        let fields = table.entry(place).field_expiry();
+        table.field_expiries.note(hash, fields, None);
+        table.assign(place, value, expire_at_ms);
+        if replaced {
+            self.touch_at(place);
+        } else {
+            // The old key had expired, so this counts as creating a new one.
+            let db = self.db;
+            let space = self.space();
+            space.stats.expired += 1;
+            space.removals.note(db, key);
+            note_expired(&mut space.changes, &space.hasher, db, key);
+            let clock = self.policy.new_clock(self.now_ms);
+            self.table().entry_mut(place).set_clock(clock);
+            self.created(hash, key);
+        }
+        self.modified(hash, key);
+    }
+
+    fn insert(&mut self, hash: KeyHash, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
+        let expire_at_ms = match expiry {
+            Expiry::None | Expiry::Keep => None,
+            Expiry::AtMs(at_ms) => Some(at_ms),
+        };
+        let entry = Entry::new(hash.tag(), key, value, expire_at_ms, self.policy.new_clock(self.now_ms));
+        self.insert_entry(hash, entry);
+        self.created(hash, key);
+        self.modified(hash, key);
+    }
+
+    /// Returns the string at `key` as writable bytes, zero-extended to at least `min_len`. Creates a missing key,
+    /// copies a shared value and converts an integer to text. Growth is amortised, and the expiry is kept. A caller
+    /// that modifies the bytes must call [`Self::changed`].
+    pub fn string_bytes_mut(&mut self, key: &[u8], min_len: usize) -> Result<&mut [u8], WrongType> {
+        let place = match self.lookup(key) {
+            Some(place) => place,
+            None => {
+                let hash = self.hash(key);
+                let clock = self.policy.new_clock(self.now_ms);
+                let entry = Entry::new(hash.tag(), key, NewStr::Copy(b""), None, clock);
+                self.created(hash, key);
+                self.insert_entry(hash, entry)
+            }
+        };
+        if self.table().entry(place).kind() != Kind::String {
+            return Err(WrongType);
+        }
+        let (table, place) = self.table_for_write(key, place);
+        Ok(table.entry_mut(place).bytes_mut(min_len))
+    }
+
+    /// Returns whether a read-only command may modify the string at `key`. It may not if another shard is also reading
+    /// the key, on a replica, or while clients are paused.
+    pub fn may_modify_on_read(&mut self, key: &[u8]) -> bool {
+        self.space.expiry_mode != ExpiryMode::Hidden
+            && self.lookup(key).is_some_and(|place| !self.table().entry(place).is_lent())
+    }
+
+    /// Returns 64 random bits, not suitable for cryptography.
+    pub fn random_u64(&mut self) -> u64 {
+        self.space.rng.next_u64()
+    }
+
+    /// Records that the value at `key` was modified.
+    #[inline]
+    pub fn changed(&mut self, key: &[u8]) {
+        if self.is_watched() {
+            let hash = self.hash(key);
+            self.modified(hash, key);
+        }
+    }
+
+    /// Removes the key, and returns whether it existed.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        let Some(place) = self.lookup(key) else { return false };
+        let hash = self.hash(key);
+        self.remove_at(hash, key, place);
+        self.modified(hash, key);
+        true
+    }
+
+    /// Removes the key, and returns whether it was stored. An expired key counts as stored, and its expiry is not
+    /// reported.
+    pub fn discard(&mut self, key: &[u8]) -> bool {
+        let hash = self.hash(key);
+        let Some(place) = self.table().find(hash, key) else { return false };
+        self.remove_at(hash, key, place);
+        self.modified(hash, key);
+        true
+    }
+
+    /// Returns the expiry in Unix milliseconds: `None` if the key is absent, `Some(None)` if it has no expiry. Does not
+    /// update the access clock.
+    pub fn expire_at_ms(&mut self, key: &[u8]) -> Option<Option<u64>> {
+        let place = self.lookup(key)?;
+        Some(self.table().entry(place).expire_at_ms())
+    }
+
+    /// Sets or clears the expiry, and returns whether the key exists. A time in the past is stored, and the next lookup
+    /// removes the key.
+    pub fn set_expire_at_ms(&mut self, key: &[u8], at_ms: Option<u64>) -> bool {
+        let Some(place) = self.lookup(key) else { return false };
+        let (table, place) = self.table_for_write(key, place);
+        table.set_expire_at_ms(place, at_ms);
+        self.changed(key);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,288 @@
+//! An executor's connections (*links*) to other nodes: name resolution, connecting and buffered sending.
+//!
+//! A service passes every event to [`Links::on_event`] first, and handles the event that it returns. The service
+//! receives from a link as from any socket, but sends only through [`Links::send`].
+//!
+//! Invariants
+//! - Each attempt yields one [`Event::Connected`], or [`Event::Ended`] if the transport's handshake fails. After an
+//!   error, a link can only be closed.
+//! - The addresses of a name are tried in the resolver's order.
+//! - At most [`Target::max_unsent_bytes`] are queued while a send is in flight.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+use std::vec;
+
+use socket2::{Domain, Protocol, Socket, Type};
+use tracing::warn;
+
+use super::connection::{Endpoints, endpoints, prepare_tcp};
+use super::resolver::{self, Lookup, Resolver};
+use super::tls;
+use crate::resp::Out;
+use crate::runtime::{Event, Io, SocketId};
+
+/// The time limit for name resolution. It matches the system resolver's total timeout for three servers.
+pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The destination and options of a link.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// A host name or an IP address.
+    pub host: String,
+    pub port: u16,
+    /// The local source address to bind to, if possible.
+    pub from: Option<IpAddr>,
+    /// The idle time before TCP keepalive probes. Zero disables them.
+    pub keepalive: Duration,
+    /// The limit on bytes queued for sending.
+    pub max_unsent_bytes: usize,
+    /// The TLS context, or `None` for a plaintext link.
+    pub tls: Option<tls::Context>,
+}
+
+enum Stage {
+    /// Name resolution has been in progress since this time.
+    Resolving(Instant),
+    /// Connecting, with the addresses to try if the current one fails.
+    Connecting(vec::IntoIter<SocketAddr>),
+    Connected,
+}
+
+struct Link {
+    target: Target,
+    stage: Stage,
+    endpoints: Endpoints,
+    /// Bytes that wait for the connection to be established, or for the send in flight to finish.
+    unsent: Vec<u8>,
+    /// The remaining bytes of the send in flight.
+    sending_bytes: usize,
+}
+
+pub struct Links {
+    /// The watch token that signals resolver answers.
+    token: u32,
+    links: HashMap<SocketId, Link>,
+    lookup: Lookup,
+    /// The resolver, created when the first name is looked up.
+    resolver: Option<Resolver>,
+}
+
+impl Links {
+    /// Creates an empty set of links. The service must not use `token` for any other descriptor that it
+    /// [watches](Io::watch).
+    pub fn new(token: u32) -> Links {
+        Links { token, links: HashMap::new(), lookup: resolver::system, resolver: None }
+    }
+
+    #[cfg(test)]
+    pub fn with_lookup(token: u32, lookup: Lookup) -> Links {
+        Links { lookup, ..Links::new(token) }
+    }
+
+    /// Starts connecting. [`Event::Connected`] reports the outcome in a later tick. There is no connect timeout here:
+    /// the service [closes](Links::close) a link that takes too long.
+    pub fn open<M>(&mut self, io: &mut Io<M>, target: Target) -> SocketId {
+        let id = io.new_socket();
+        let address = target.host.parse().map(|ip| SocketAddr::new(ip, target.port));
+        let stage = match address {
+            Ok(address) => Stage::Connecting(vec![address].into_iter()),
+            Err(_) => Stage::Resolving(Instant::now()),
+        };
+        let mut link =
+            Link { target, stage, endpoints: Endpoints { peer: None, local: None }, unsent: Vec::new(), sending_bytes: 0 };
+        if let Err(error) = link.set_transport(io, id) {
+            link.fail(io, id, error);
+        } else if matches!(link.stage, Stage::Connecting(_)) {
+            link.connect(io, id);
+        } else if let Err(error) = self.resolve(io, &link.target.host) {
+            link.fail(io, id, error);
+        }
+        self.links.insert(id, link);
+        id
+    }
+
+    /// Adopts an accepted connection as a link, using the options of `target` but not its address. With TLS the peer
+    /// must present a certificate, and [`Event::Connected`] follows the handshake. A plaintext link is connected
+    /// immediately.
+    pub fn accept<M>(&mut self, io: &mut Io<M>, fd: OwnedFd, target: Target) -> io::Result<SocketId> {
+        let transport = target.tls.as_ref().map(tls::Context::accept_node).transpose()?;
+        let stage = Stage::Connecting(Vec::new().into_iter());
+        let mut link = Link { target, stage, endpoints: endpoints(&fd), unsent: Vec::new(), sending_bytes: 0 };
+        let id = io.attach(fd.into());
+        match transport {
+            Some(transport) => io.accept_handshake(id, transport),
+            None => link.connected(io, id),
+        }
+        self.links.insert(id, link);
+        Ok(id)
+    }
+
+    /// Closes a link in any state. Unsent bytes are dropped.
+    pub fn close<M>(&mut self, io: &mut Io<M>, id: SocketId) {
+        io.close(id);
+        let Some(link) = self.links.remove(&id) else { return };
+        let name = &link.target.host;
+        if let Some(resolver) = &mut self.resolver
+            && !self.links.values().any(|other| other.waits_for(name))
+        {
+            resolver.forget(name);
+        }
+    }
+
+    /// Queues `bytes` after all earlier data, even if the link is not connected yet. Returns false, and queues nothing,
+    /// if they do not fit.
+    pub fn send<M>(&mut self, io: &mut Io<M>, id: SocketId, bytes: &[u8]) -> bool {
+        let Some(link) = self.links.get_mut(&id) else { return false };
+        let has_room = link.unsent.len() + bytes.len() <= link.target.max_unsent_bytes;
+        if has_room {
+            link.unsent.extend_from_slice(bytes);
+            link.flush(io, id);
+        }
+        has_room
+    }
+
+    /// Returns the number of bytes sent on a link that the kernel has not accepted yet.
+    pub fn pending_bytes(&self, id: SocketId) -> usize {
+        self.links.get(&id).map_or(0, |link| link.unsent.len() + link.sending_bytes)
+    }
+
+    /// Returns the endpoints of a link. While connecting, the peer is the address being tried.
+    pub fn endpoints(&self, id: SocketId) -> Option<&Endpoints> {
+        self.links.get(&id).map(|link| &link.endpoints)
+    }
+
+    /// Consumes events that concern only the links, and returns all other events to the service.
+    pub fn on_event<'a, M>(&mut self, io: &mut Io<M>, event: Event<'a>) -> Option<Event<'a>> {
+        if matches!(event, Event::Readable { token } if token == self.token) {
+            self.on_answers(io);
+            return None;
+        }
+        let Some((id, link)) = event.socket().and_then(|id| Some((id, self.links.get_mut(&id)?))) else {
+            return Some(event);
+        };
+        match &event {
+            Event::Connected { error: None, .. } => link.connected(io, id),
+            Event::Connected { error: Some(_), .. } if link.connect(io, id) => return None,
+            Event::Ended { error: Some(error), .. } if tls::is_failure(error) => {
+                tls::log_failure(link.endpoints.peer, error)
+            }
+            Event::SentPart { bytes, .. } => link.sending_bytes = link.sending_bytes.saturating_sub(*bytes),
+            Event::Sent { .. } => {
+                link.sending_bytes = 0;
+                link.flush(io, id);
+            }
+            _ => {}
+        }
+        Some(event)
+    }
+
+    /// Fails the links whose name resolution has timed out. Call this periodically.
+    pub fn check_timeouts<M>(&mut self, io: &mut Io<M>, now: Instant) {
+        for (id, link) in &mut self.links {
+            if let Stage::Resolving(since) = link.stage
+                && now.saturating_duration_since(since) >= RESOLVE_TIMEOUT
+            {
+                let text = format!("no resolver has answered for {} s", RESOLVE_TIMEOUT.as_secs());
+                link.fail(io, *id, io::Error::new(io::ErrorKind::TimedOut, text));
+            }
+        }
+    }
+
+    fn resolve<M>(&mut self, io: &mut Io<M>, name: &str) -> io::Result<()> {
+        let resolver = match &mut self.resolver {
+            Some(resolver) => resolver,
+            none => {
+                let resolver = Resolver::new(self.lookup)?;
+                io.watch(self.token, resolver.fd());
+                none.insert(resolver)
+            }
+        };
+        resolver.request(name);
+        Ok(())
+    }
+
+    fn on_answers<M>(&mut self, io: &mut Io<M>) {
+        let Some(resolver) = &mut self.resolver else { return };
+        for (name, found) in resolver.answers() {
+            for (id, link) in self.links.iter_mut().filter(|(_, link)| link.waits_for(&name)) {
+                match &found {
+                    Ok(addresses) => {
+                        link.stage = Stage::Connecting(addresses.clone().into_iter());
+                        if !link.connect(io, *id) {
+                            link.fail(io, *id, io::Error::other("the name has no address"));
+                        }
+                    }
+                    Err(error) => link.fail(io, *id, io::Error::new(error.kind(), error.to_string())),
+                }
+            }
+        }
+    }
+}
+
+impl Link {
+    fn waits_for(&self, name: &str) -> bool {
+        matches!(self.stage, Stage::Resolving(_)) && self.target.host == name
+    }
+
+    fn set_transport<M>(&self, io: &mut Io<M>, id: SocketId) -> io::Result<()> {
+        if let Some(context) = &self.target.tls {
+            io.set_transport(id, context.connect(&self.target.host)?);
+        }
+        Ok(())
+    }
+
+    /// Tries the next address. Returns false if there is none.
+    fn connect<M>(&mut self, io: &mut Io<M>, id: SocketId) -> bool {
+        let Stage::Connecting(addresses) = &mut self.stage else { return false };
+        let Some(mut address) = addresses.next() else { return false };
+        address.set_port(self.target.port);
+        self.endpoints.peer = Some(address);
+        match socket_for(address, self.target.from) {
+            Ok(socket) => io.connect(id, socket, address),
+            Err(error) => io.fail_connect(id, error),
+        }
+        true
+    }
+
+    fn fail<M>(&mut self, io: &mut Io<M>, id: SocketId, error: io::Error) {
+        self.stage = Stage::Connecting(Vec::new().into_iter());
+        io.fail_connect(id, error);
+    }
+
+    fn connected<M>(&mut self, io: &mut Io<M>, id: SocketId) {
+        self.stage = Stage::Connected;
+        if let Some(fd) = io.borrow_fd(id) {
+            prepare_tcp(&fd, self.target.keepalive);
+            let ends = endpoints(&fd);
+            self.endpoints = Endpoints { peer: ends.peer.or(self.endpoints.peer), local: ends.local };
+        }
+        self.flush(io, id);
+    }
+
+    /// Sends the queued bytes, unless a send is in flight.
+    fn flush<M>(&mut self, io: &mut Io<M>, id: SocketId) {
+        if matches!(self.stage, Stage::Connected) && !self.unsent.is_empty() && !io.is_sending(id) {
+            self.sending_bytes = self.unsent.len();
+            io.send(id, Out::from(std::mem::take(&mut self.unsent)));
+        }
+    }
+}
+
+/// Creates a socket for connecting to `address`, bound to `from` if possible. As in Redis, a failed bind does not
+/// prevent the connection.
+fn socket_for(address: SocketAddr, from: Option<IpAddr>) -> io::Result<OwnedFd> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
+    if let Some(from) = from
+        && let Err(error) = socket.bind(&SocketAddr::new(from, 0).into())
+    {
+        warn!("The source address {from} cannot be used, so the kernel chooses one: {error}");
+    }
+    Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,635 @@
+//! A service's interface to sockets, listeners and messages. Calls only *queue* operations, and the reactor submits
+//! them once per tick. `start.rs` chooses the driver, falling back from io_uring to epoll.
+//!
+//! The two drivers, [`uring`] and [`epoll`], share the socket table ([`socket_table`]), the mailboxes and this
+//! interface. Dispatching between them costs one branch per socket or listener operation, and none per command.
+
+mod driver;
+mod epoll;
+mod layered;
+mod socket_table;
+mod uring;
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
+use std::time::{Duration, Instant};
+
+use super::descriptor::unread_bytes;
+use super::limits::SHARED_BUFFER_BYTES;
+use super::mailbox::{Links, Mailboxes, Members};
+use super::ring::{Size, Wait};
+use super::transport::{Detached, Layer, Transport};
+use super::{ExecutorId, REPLICATION};
+use crate::resp::Out;
+use driver::Driver;
+pub(super) use driver::{Buffers, Completed};
+use epoll::Epoll;
+use socket_table::{Listener, SocketTable};
+use uring::Uring;
+
+/// The kernel interface that executors use for I/O.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DriverKind {
+    IoUring,
+    Epoll,
+}
+
+impl DriverKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            DriverKind::IoUring => "io_uring",
+            DriverKind::Epoll => "epoll",
+        }
+    }
+}
+
+/// Identifies a socket of one executor. The generation distinguishes it from earlier sockets with the same index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct SocketId {
+    pub index: u32,
+    pub generation: u32,
+}
+
+/// An I/O event that is delivered to a service.
+pub enum Event<'a> {
+    /// A connection was accepted at the listener with this token.
+    Accepted {
+        listener: u32,
+        fd: OwnedFd,
+    },
+    /// An accept failed. Accepting resumes after a pause.
+    AcceptFailed {
+        listener: u32,
+        error: io::Error,
+    },
+    Received {
+        socket: SocketId,
+        data: &'a [u8],
+    },
+    /// [`Io::receive_into`] has added bytes to the buffer.
+    ReceivedInto {
+        socket: SocketId,
+        buffer: Vec<u8>,
+    },
+    /// [`Io::stop_receiving`] has taken effect.
+    Stopped {
+        socket: SocketId,
+    },
+    /// The peer has closed its side, or the connection broke.
+    Ended {
+        socket: SocketId,
+        error: Option<io::Error>,
+    },
+    /// Part of the send has completed. `bytes` were sent since the last such event, and the remainder holds `held`
+    /// bytes of memory.
+    SentPart {
+        socket: SocketId,
+        bytes: usize,
+        held: usize,
+    },
+    /// The send has completed and returns its emptied buffer. `bytes` is the size of its last part.
+    Sent {
+        socket: SocketId,
+        buffer: Out,
+        bytes: usize,
+    },
+    SendFailed {
+        socket: SocketId,
+        error: io::Error,
+    },
+    /// [`Io::connect`] or [`Io::accept_handshake`] has finished. The service must close a socket that failed.
+    Connected {
+        socket: SocketId,
+        error: Option<io::Error>,
+    },
+    /// A descriptor given to [`Io::watch`] is readable.
+    Readable {
+        token: u32,
+    },
+}
+
+impl Event<'_> {
+    /// Returns the socket that this event concerns, if any.
+    pub fn socket(&self) -> Option<SocketId> {
+        match self {
+            Event::Received { socket, .. }
+            | Event::ReceivedInto { socket, .. }
+            | Event::Stopped { socket }
+            | Event::Ended { socket, .. }
+            | Event::SentPart { socket, .. }
+            | Event::Sent { socket, .. }
+            | Event::SendFailed { socket, .. }
+            | Event::Connected { socket, .. } => Some(*socket),
+            Event::Accepted { .. } | Event::AcceptFailed { .. } | Event::Readable { .. } => None,
+        }
+    }
+}
+
+/// Counters of one executor's kernel interface.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IoCounters {
+    /// Calls of `io_uring_enter` or `epoll_wait`.
+    pub enters: u64,
+    pub parks: u64,
+    pub wake_ups_sent: u64,
+    pub messages_sent: u64,
+}
+
+#[expect(clippy::large_enum_variant, reason = "there is one per executor, and it is on the hot path")]
+enum AnyDriver {
+    Uring(Uring),
+    Epoll(Epoll),
+}
+
+/// Evaluates `$call` with the active driver.
+macro_rules! ask {
+    ($kernel:expr, $driver:ident => $call:expr) => {
+        match $kernel {
+            AnyDriver::Uring($driver) => $call,
+            AnyDriver::Epoll($driver) => $call,
+        }
+    };
+}
+use ask;
+
+/// Work queued by [`Io`] itself for the next tick, in addition to the driver's events.
+enum Pending {
+    Event(Event<'static>),
+    /// The service has resumed receiving on a socket whose transport has buffered plaintext.
+    BufferedInput(SocketId),
+}
+
+/// The longest time that [`Io::shut_down`] waits.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
+
+pub struct Io<M> {
+    kernel: AnyDriver,
+    open: SocketTable,
+    /// Items to deliver at the start of the next tick, before the driver's events.
+    pending: VecDeque<Pending>,
+    /// The number of `pending` items that belong to the current tick.
+    pending_this_tick: usize,
+    /// Whether any socket has ever had a transport.
+    has_layers: bool,
+    /// A reusable buffer for plaintext decoded by transports.
+    plain: Vec<u8>,
+    /// Sockets whose handshake has input to process, each once, in order of arrival.
+    handshakes: VecDeque<SocketId>,
+    /// Time spent on handshakes in this tick.
+    handshake_time: Duration,
+    pub(super) mailboxes: Mailboxes<M>,
+    /// Whether the next tick has work that no event will announce.
+    again: bool,
+    /// Whether the next sleep must be short.
+    polls_soon: bool,
+    pub counters: IoCounters,
+}
+
+impl<M> Io<M> {
+    /// Creates the I/O state and the receive buffers for this thread.
+    pub(super) fn new(kind: DriverKind, mailboxes: Mailboxes<M>) -> io::Result<(Io<M>, Buffers)> {
+        let event_fd = mailboxes.event_fd();
+        let (kernel, buffers) = match kind {
+            DriverKind::IoUring => {
+                // Other shards may stay inactive, so they start with a small ring.
+                let size = if matches!(mailboxes.id(), 0 | REPLICATION) { Size::Full } else { Size::Small };
+                let (uring, buffers) = Uring::new(size, event_fd)?;
+                mailboxes.publish_ring(uring.fd());
+                (AnyDriver::Uring(uring), Buffers::Provided(buffers))
+            }
+            DriverKind::Epoll => {
+                let buffer = vec![0; SHARED_BUFFER_BYTES].into_boxed_slice();
+                (AnyDriver::Epoll(Epoll::new(event_fd)?), Buffers::Single(buffer))
+            }
+        };
+        let io = Io {
+            kernel,
+            open: SocketTable::default(),
+            pending: VecDeque::new(),
+            pending_this_tick: 0,
+            has_layers: false,
+            plain: Vec::new(),
+            handshakes: VecDeque::new(),
+            handshake_time: Duration::ZERO,
+            mailboxes,
+            again: false,
+            polls_soon: false,
+            counters: IoCounters::default(),
+        };
+        Ok((io, buffers))
+    }
+
+    /// Frees the receive buffers of an executor that ends before its first tick.
+    pub(super) fn discard(self, buffers: Buffers) {
+        if let (AnyDriver::Uring(uring), Buffers::Provided(buffers)) = (&self.kernel, buffers)
+            && uring.enters() == 0
+        {
+            // SAFETY: the ring has never been entered, and is closed with `self`.
+            unsafe { buffers.unmap() };
+        }
+    }
+
+    /// Returns the driver that this executor uses.
+    pub fn driver(&self) -> DriverKind {
+        match self.kernel {
+            AnyDriver::Uring(_) => DriverKind::IoUring,
+            AnyDriver::Epoll(_) => DriverKind::Epoll,
+        }
+    }
+
+    // Listeners and other descriptors
+
+    /// Starts accepting on `listener`. Its connections are reported with `token`.
+    pub fn listen(&mut self, token: u32, listener: OwnedFd) {
+        let place = self.open.listeners.insert(Listener { token, fd: Some(listener) });
+        ask!(&mut self.kernel, driver => driver.listen(&mut self.open, place));
+    }
+
+    /// Returns each open listener with its token.
+    pub fn listeners(&self) -> impl Iterator<Item = (u32, BorrowedFd<'_>)> {
+        self.open.listeners.iter().filter_map(|(_, listener)| Some((listener.token, listener.fd.as_ref()?.as_fd())))
+    }
+
+    /// Closes the listeners for which `stays` returns false. Their ports are released immediately.
+    pub fn retain_listeners(&mut self, stays: impl Fn(u32, BorrowedFd<'_>) -> bool) {
+        let ends = |listener: &Listener| listener.fd.as_ref().is_some_and(|fd| !stays(listener.token, fd.as_fd()));
+        let places: Vec<usize> =
+            self.open.listeners.iter().filter(|(_, listener)| ends(listener)).map(|(place, _)| place).collect();
+        for place in places {
+            ask!(&mut self.kernel, driver => driver.stop_listening(&mut self.open, place));
+        }
+    }
+
+    /// Reports [`Event::Readable`] with `token` each time `fd` becomes readable. The caller keeps ownership and must
+    /// keep `fd` open.
+    pub fn watch(&mut self, token: u32, fd: RawFd) {
+        ask!(&mut self.kernel, driver => driver.watch(token, fd));
+    }
+
+    // Sockets
+
+    /// Takes ownership of a connected descriptor or a connection from [`Io::detach`]. Nothing is received until
+    /// [`Io::start_receiving`].
+    pub fn attach(&mut self, connection: Detached) -> SocketId {
+        self.prepare_for_sockets();
+        let Detached { fd, layer } = connection;
+        let id = self.open.add(fd);
+        self.has_layers |= layer.is_some();
+        if let Some(socket) = self.open.socket(id) {
+            socket.layer = layer;
+            ask!(&mut self.kernel, driver => driver.attach(id, socket));
+        }
+        id
+    }
+
+    /// Installs a transport on a socket, before any data is received or sent. An outgoing socket reports
+    /// [`Event::Connected`] after the handshake. On a connected socket, the handshake runs while the service receives.
+    pub fn set_transport(&mut self, id: SocketId, transport: Box<dyn Transport>) {
+        self.has_layers = true;
+        if let Some(socket) = self.open.socket(id) {
+            // A plaintext send in flight would count as waiting for the handshake, and could be freed while the kernel
+            // reads it.
+            assert!(!socket.busy(), "a transport for a socket in use");
+            socket.layer = Some(Box::new(Layer::new(transport)));
+        }
+    }
+
+    /// Reserves a socket ID without a connection, for an internal client. All operations on it are no-ops.
+    pub fn reserve(&mut self) -> SocketId {
+        self.open.reserve()
+    }
+
+    /// Creates an unconnected socket. Until [`Io::connect`] has finished, the only other valid operation is to close
+    /// it.
+    pub fn new_socket(&mut self) -> SocketId {
+        self.prepare_for_sockets();
+        self.open.add_unconnected()
+    }
+
+    fn prepare_for_sockets(&mut self) {
+        if let AnyDriver::Uring(uring) = &mut self.kernel
+            && uring.enlarge_ring()
+        {
+            self.mailboxes.publish_ring(uring.fd());
+        }
+    }
+
+    /// Connects a [new socket](Io::new_socket) using `fd`. [`Event::Connected`] reports the result. After a failure,
+    /// another address may be tried.
+    pub fn connect(&mut self, id: SocketId, fd: OwnedFd, address: SocketAddr) {
+        let Some(socket) = self.open.socket(id) else { return };
+        // The address would be freed while the kernel reads it.
+        assert!(!socket.busy(), "a second connect on a socket");
+        let failed = std::mem::replace(&mut socket.fd, fd.into_raw_fd());
+        if failed >= 0 {
+            // SAFETY: the socket owned it, and the kernel has no operation on it.
+            drop(unsafe { OwnedFd::from_raw_fd(failed) });
+        }
+        socket.connecting = Some(Box::new(address.into()));
+        ask!(&mut self.kernel, driver => driver.connect(id, socket));
+    }
+
+    /// Queues a failed [`Event::Connected`] for a new socket.
+    pub fn fail_connect(&mut self, id: SocketId, error: io::Error) {
+        self.pending.push_back(Pending::Event(Event::Connected { socket: id, error: Some(error) }));
+    }
+
+    /// Returns whether the connection is open and has no receive or send in flight.
+    pub fn can_detach(&mut self, id: SocketId) -> bool {
+        self.open.socket(id).is_some_and(|socket| !(socket.busy() || socket.is_receiving() || socket.closing))
+    }
+
+    /// Removes a connection from this executor, so that another can attach it. If an operation is in flight, closes the
+    /// connection instead and returns `None`.
+    pub fn detach(&mut self, id: SocketId) -> Option<Detached> {
+        if !self.can_detach(id) {
+            self.close(id);
+            return None;
+        }
+        let socket = self.open.remove(id);
+        ask!(&mut self.kernel, driver => driver.detach(&socket));
+        // SAFETY: the socket owned the descriptor, and the kernel has no operation on it.
+        Some(Detached { fd: unsafe { OwnedFd::from_raw_fd(socket.fd) }, layer: socket.layer })
+    }
+
+    /// Returns the raw descriptor, for socket options.
+    pub fn fd(&mut self, id: SocketId) -> Option<RawFd> {
+        self.open.socket(id).map(|socket| socket.fd)
+    }
+
+    /// Borrows the descriptor. The socket cannot be closed during the borrow.
+    pub fn borrow_fd(&mut self, id: SocketId) -> Option<BorrowedFd<'_>> {
+        self.open.socket(id).filter(|socket| !socket.closing && socket.fd >= 0).map(|socket| socket.as_fd())
+    }
+
+    /// Starts receiving continuously, unless a receive is already in flight.
+    pub fn start_receiving(&mut self, id: SocketId) {
+        let ending = self.open.is_shutting_down;
+        let Some(socket) = self.open.socket(id) else { return };
+        if !ending && !socket.closing && !socket.is_receiving() {
+            if socket.layer.as_ref().is_some_and(|layer| !layer.buffered.is_empty()) {
+                self.pending.push_back(Pending::BufferedInput(id));
+            }
+            ask!(&mut self.kernel, driver => driver.receive(id, socket));
+        }
+    }
+
+    /// Stops continuous receiving. This takes effect either immediately (see [`Io::is_receiving`]) or with
+    /// [`Event::Stopped`]. Bytes may still be delivered until then.
+    pub fn stop_receiving(&mut self, id: SocketId) {
+        if let Some(socket) = self.open.socket(id) {
+            ask!(&mut self.kernel, driver => driver.stop_receiving(id, socket));
+        }
+    }
+
+    /// Returns whether all events have been delivered to the service.
+    pub fn has_delivered_all_events(&mut self) -> bool {
+        self.pending.is_empty() && ask!(&mut self.kernel, driver => !driver.has_events())
+    }
+
+    /// Returns the number of bytes that have arrived but have not been delivered yet.
+    pub fn unread_bytes(&mut self, id: SocketId) -> usize {
+        let Some(socket) = self.open.socket(id) else { return 0 };
+        unread_bytes(socket.fd)
+            + socket.layer.as_ref().map_or(0, |layer| layer.buffered.len() + layer.handshake_input.len())
+    }
+
+    /// Returns whether a receive is in flight.
+    pub fn is_receiving(&mut self, id: SocketId) -> bool {
+        self.open.socket(id).is_some_and(|socket| socket.is_receiving())
+    }
+
+    /// Receives once, up to `max` bytes, directly into the spare capacity of `buffer`. No other receive may be in
+    /// flight.
+    pub fn receive_into(&mut self, id: SocketId, buffer: Vec<u8>, max: usize) {
+        let Some(socket) = self.open.socket(id) else { return };
+        if !socket.closing {
+            if socket.layer.is_some() {
+                return self.receive_into_layered(id, buffer, max);
+            }
+            socket.receive_into(buffer, max);
+            ask!(&mut self.kernel, driver => driver.receive_into(id, socket));
+        }
+    }
+
+    /// Returns whether a send is in flight. The next send must wait for its [`Event::Sent`].
+    pub fn is_sending(&mut self, id: SocketId) -> bool {
+        self.open.socket(id).is_some_and(|socket| socket.sending.is_some())
+    }
+
+    /// Sends all of `out`. No other send may be in flight.
+    pub fn send(&mut self, id: SocketId, out: Out) {
+        self.begin_send(id, out, false);
+    }
+
+    /// Sends all of `out` as a *quiet* send: its completion does not keep the executor awake, and is delivered with the
+    /// next event.
+    pub fn send_quietly(&mut self, id: SocketId, out: Out) {
+        self.begin_send(id, out, true);
+    }
+
+    /// Makes the completion of a quiet send urgent, because more output follows or a client is waiting for it.
+    pub fn await_sent(&mut self, id: SocketId) {
+        if let Some(socket) = self.open.socket(id) {
+            socket.quiet = false;
+        }
+    }
+
+    fn begin_send(&mut self, id: SocketId, out: Out, quiet: bool) {
+        let Some(socket) = self.open.socket(id) else { return };
+        if !socket.closing && !out.is_empty() {
+            socket.send(out, quiet);
+            ask!(&mut self.kernel, driver => driver.send(id, socket));
+        }
+    }
+
+    /// Frees the memory cached for the socket's next send.
+    pub fn free_send_buffer(&mut self, id: SocketId) {
+        if let Some(socket) = self.open.socket(id) {
+            socket.free_send_buffer();
+        }
+    }
+
+    /// Closes the connection. No further event refers to this socket. The descriptor is closed once the kernel has
+    /// released it.
+    pub fn close(&mut self, id: SocketId) {
+        let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return };
+        if socket.fd < 0 {
+            self.open.remove(id);
+            return;
+        }
+        socket.closing = true;
+        socket.close_transport();
+        ask!(&mut self.kernel, driver => driver.close(&mut self.open, id));
+    }
+
+    // Messages
+
+    /// Queues a message for another executor. It is sent at the end of the tick.
+    pub fn post(&mut self, to: ExecutorId, message: M) {
+        self.counters.messages_sent += 1;
+        self.mailboxes.post(to, message);
+    }
+
+    /// Returns the number of messages for `to` that were posted in this tick or did not fit into its mailbox.
+    pub fn outbox_len(&self, to: ExecutorId) -> usize {
+        self.mailboxes.outbox_len(to)
+    }
+
+    /// Returns the number of messages that `to` has not taken yet.
+    pub fn untaken(&self, to: ExecutorId) -> usize {
+        self.mailboxes.untaken(to)
+    }
+
+    /// Returns whether `executor` is asleep and this executor has taken all its messages.
+    pub fn is_quiet(&self, executor: ExecutorId) -> bool {
+        self.mailboxes.is_parked(executor)
+            && !self.mailboxes.has_new_queues()
+            && self.mailboxes.waiting_from(executor) == 0
+    }
+
+    /// Returns the ID of this executor.
+    pub fn id(&self) -> ExecutorId {
+        self.mailboxes.id()
+    }
+
+    /// Returns the number of shards that this executor has links to, including itself.
+    pub fn shards(&self) -> usize {
+        self.mailboxes.shards()
+    }
+
+    /// Returns the ID of the control executor, followed by those of the shards.
+    pub fn executors(&self) -> impl Iterator<Item = ExecutorId> + use<M> {
+        std::iter::once(REPLICATION).chain(0..self.shards())
+    }
+
+    /// Returns the current executors, for [`Executors::start_more`](super::Executors::start_more).
+    pub fn members(&self) -> Members<M> {
+        self.mailboxes.members()
+    }
+
+    /// Adds the links to newly started shards.
+    pub fn add_links(&mut self, links: Links<M>) {
+        self.mailboxes.add_links(links);
+    }
+
+    /// Frees the mailboxes that were idle since the last call.
+    pub fn free_idle_mailboxes(&mut self) {
+        self.mailboxes.free_idle_queues();
+    }
+
+    /// Returns whether messages are waiting for space in the mailbox of a running executor.
+    pub(super) fn has_unsent_messages(&self) -> bool {
+        self.mailboxes.has_unsent()
+    }
+
+    /// Flushes the posted messages, ahead of anything sent later.
+    pub fn flush_messages(&mut self) {
+        let Io { kernel, mailboxes, counters, .. } = self;
+        mailboxes.flush(|event_fd, ring| {
+            counters.wake_ups_sent += 1;
+            ask!(&mut *kernel, driver => driver.wake(event_fd, ring));
+        });
+    }
+
+    // Interface for the reactor
+
+    /// Submits the output that must not wait for a sleep. Returns whether work is already pending, in which case the
+    /// executor must not sleep.
+    pub(super) fn hand_over(&mut self) -> bool {
+        let has_pending = !self.pending.is_empty() || !self.handshakes.is_empty();
+        ask!(&mut self.kernel, driver => {
+            driver.hand_over(&mut self.open);
+            driver.has_events() || has_pending
+        })
+    }
+
+    pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
+        ask!(&mut self.kernel, driver => {
+            driver.enter(&mut self.open, wait)?;
+            self.counters.enters = driver.enters();
+        });
+        self.pending_this_tick = self.pending.len();
+        self.handshake_time = Duration::ZERO;
+        Ok(())
+    }
+
+    /// Returns the next completion of this tick.
+    pub(super) fn next(&mut self, buffers: &mut Buffers) -> Option<Completed> {
+        if self.pending_this_tick > 0
+            && let Some(told) = self.pending.pop_front()
+        {
+            self.pending_this_tick -= 1;
+            return Some(match told {
+                // The socket may have been closed since the event was queued.
+                Pending::Event(event) if event.socket().is_none_or(|id| !self.open.is_open(id)) => Completed::Nothing,
+                Pending::Event(event) => event.into(),
+                Pending::BufferedInput(id) => self.deliver_buffered(id),
+            });
+        }
+        let Some(completed) = ask!(&mut self.kernel, driver => driver.next(&mut self.open, buffers)) else {
+            return self.next_handshake();
+        };
+        Some(if self.has_layers { self.through_layer(completed, buffers) } else { completed })
+    }
+
+    /// Notifies the driver that all events were delivered and the receive buffers are reusable.
+    pub(super) fn end_events(&mut self, buffers: &mut Buffers) {
+        ask!(&mut self.kernel, driver => driver.end_events(&mut self.open, buffers));
+    }
+
+    /// Shuts down the executor's I/O. Finishes the last sends and closes the listeners, so that a successor can bind
+    /// their ports immediately. The wait is bounded, because a peer may not read.
+    pub(super) fn shut_down(&mut self, buffers: &mut Buffers) -> io::Result<()> {
+        self.open.is_shutting_down = true;
+        self.mailboxes.leave();
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        loop {
+            self.hand_over();
+            // The resulting completions have already arrived, so they would not end a sleep.
+            self.enter(Wait::No)?;
+            while self.next(buffers).is_some() {}
+            let left = deadline.saturating_duration_since(Instant::now());
+            if !self.open.is_busy() || left.is_zero() {
+                // The process may take a while to exit, and peers should not wait for that.
+                self.open.hang_up();
+                // Enter once more to submit the closes queued in the meantime.
+                return self.enter(Wait::No);
+            }
+            self.enter(Wait::EventOr(left))?;
+            while self.next(buffers).is_some() {}
+        }
+    }
+
+    /// Keeps the next sleep short, for polling another executor that sends no notification when it is ready.
+    pub fn poll_soon(&mut self) {
+        self.polls_soon = true;
+    }
+
+    pub(super) fn take_poll_soon(&mut self) -> bool {
+        std::mem::take(&mut self.polls_soon) || self.has_unsent_messages()
+    }
+
+    /// Prevents the executor from sleeping before the next tick.
+    pub fn tick_again(&mut self) {
+        self.again = true;
+    }
+
+    pub(super) fn take_again(&mut self) -> bool {
+        std::mem::take(&mut self.again)
+    }
+
+    /// Sets the park flag. Returns false if a message has arrived, in which case the executor must not sleep.
+    pub(super) fn park(&mut self) -> bool {
+        self.mailboxes.park()
+    }
+
+    pub(super) fn unpark(&mut self) {
+        self.mailboxes.unpark();
+    }
+}
+
+#[cfg(test)]
+mod tests;

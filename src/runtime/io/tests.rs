@@ -1,0 +1,93 @@
+//! Tests socket closing, quiet sends and executor shutdown.
+
+use std::io::Read;
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::thread;
+
+use crate::runtime::io::{Buffers, DriverKind, Io, SocketId};
+use crate::runtime::limits::{MAILBOX_MESSAGES, SEND_BYTES};
+use crate::runtime::mailbox;
+use crate::runtime::ring::Wait;
+use crate::runtime::testing::drivers;
+use crate::resp::Out;
+
+/// Returns an executor's end of a connection with a receive in flight, and the peer's end.
+fn receiving(kind: DriverKind) -> (Io<()>, Buffers, SocketId, UnixStream) {
+    let mailboxes = mailbox::mesh(0).expect("a mailbox").remove(0);
+    let (mut io, buffers) = Io::new(kind, mailboxes).expect("a driver");
+    let (own, peer) = UnixStream::pair().expect("a pair");
+    peer.set_nonblocking(true).expect("a socket");
+    let socket = io.attach(own.into());
+    io.start_receiving(socket);
+    io.enter(Wait::No).expect("the kernel");
+    (io, buffers, socket, peer)
+}
+
+#[test]
+fn a_peer_learns_at_once_that_its_connection_has_ended() {
+    for kind in drivers() {
+        let (mut io, _, socket, mut peer) = receiving(kind);
+        io.close(socket);
+        assert_eq!(peer.read(&mut [0]).expect("the end"), 0, "{kind:?}");
+    }
+}
+
+#[test]
+fn a_quiet_send_completion_is_urgent_only_if_awaited() {
+    for kind in drivers() {
+        let (mut io, mut buffers, socket, _peer) = receiving(kind);
+        for is_awaited in [false, true] {
+            io.send_quietly(socket, Out::from(b"+OK\r\n".to_vec()));
+            if is_awaited {
+                io.await_sent(socket);
+            }
+            assert_eq!(io.hand_over(), is_awaited, "{kind:?}");
+            io.enter(Wait::No).expect("the kernel");
+            while io.next(&mut buffers).is_some() {}
+        }
+    }
+}
+
+#[test]
+fn senders_do_not_wait_for_the_mailbox_of_a_stopped_executor() {
+    let mesh = mailbox::mesh::<usize>(1).expect("mailboxes");
+    let mut made = mesh.into_iter().map(|mailboxes| Io::new(DriverKind::Epoll, mailboxes).expect("a driver"));
+    let (mut ending, mut buffers) = made.next().expect("the first");
+    let (mut other, _) = made.next().expect("the second");
+    (0..=MAILBOX_MESSAGES).for_each(|message| other.post(ending.id(), message));
+    other.flush_messages();
+    assert!(other.has_unsent_messages());
+    ending.shut_down(&mut buffers).expect("the kernel");
+    other.flush_messages();
+    assert!(!other.has_unsent_messages());
+}
+
+#[test]
+fn the_last_send_completes_during_shutdown() {
+    const BYTES: usize = 3 * SEND_BYTES;
+    for kind in drivers() {
+        let mailboxes = mailbox::mesh(0).expect("a mailbox").remove(0);
+        let (mut io, mut buffers) = Io::<()>::new(kind, mailboxes).expect("a driver");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mut peer = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
+        let (own, _) = listener.accept().expect("a connection");
+        let reader = thread::spawn(move || {
+            let mut received = Vec::new();
+            peer.read_to_end(&mut received).map(|_| received.len())
+        });
+        let socket = io.attach(own.into());
+        io.send(socket, Out::from(vec![b'x'; BYTES]));
+        io.shut_down(&mut buffers).expect("the kernel");
+        assert_eq!(reader.join().expect("it ends").expect("all of it"), BYTES, "{kind:?}");
+    }
+}
+
+#[test]
+fn peers_learn_of_the_end_before_the_process_has_ended() {
+    for kind in drivers() {
+        let (mut io, mut buffers, _, mut peer) = receiving(kind);
+        io.shut_down(&mut buffers).expect("the kernel");
+        assert_eq!(peer.read(&mut [0]).expect("the end"), 0, "{kind:?}");
+    }
+}

@@ -1,0 +1,190 @@
+//! An optional layer, such as TLS, between a connection's plaintext and the bytes on the wire.
+//!
+//! It is transparent to the service: [`Io`](super::Io) decodes received bytes before reporting them, and encodes output
+//! before sending it. Counters count plaintext. A connection keeps its transport when it moves to another executor.
+//!
+//! Buffers per connection, in addition to the transport's own buffer for an incomplete record:
+//! - input: one receive, at most [`WIRE_BYTES`](super::limits::WIRE_BYTES), until the service takes it
+//! - output: [`SEALED_BYTES`](super::limits::SEALED_BYTES), until the connection is idle
+//! - control messages: [`ANSWER_BYTES`]. A peer that triggers more without reading them is disconnected.
+//!
+//! Handshakes that end in [`Event::Connected`](super::Event::Connected) take turns. Their input is processed after the
+//! other events of a tick, for up to [`HANDSHAKE_TIME_A_TICK`](super::limits::HANDSHAKE_TIME_A_TICK). Nothing more
+//! is received from a peer that is waiting for its turn.
+
+use std::io::{self, IoSlice};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+
+use super::descriptor;
+use super::limits::ANSWER_BYTES;
+
+/// The state of a transport.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// Nothing can be sent yet.
+    Handshake,
+    Open,
+    /// The peer has closed its sending side after the handshake. It may still read.
+    Ended,
+}
+
+pub trait Transport: Send {
+    /// Consumes all of `wire`, which is empty for the first call on an outgoing connection. Appends the decoded bytes
+    /// to `plain` and the transport's control messages to `answer`. It may append to both even when it returns an
+    /// error, which ends the connection.
+    ///
+    /// After the handshake, if the peer does not read, `answer` may be delayed until the next bytes flow in either
+    /// direction. This method is not called again after it returns [`Progress::Ended`], and must ignore the rest of
+    /// that `wire`.
+    fn receive(&mut self, wire: &[u8], plain: &mut Vec<u8>, answer: &mut Vec<u8>) -> io::Result<Progress>;
+
+    /// Encodes the concatenation of `plain` and appends it to `wire`. Not called during the handshake.
+    fn send(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>);
+
+    /// Appends the close notification to `wire`.
+    fn end(&mut self, wire: &mut Vec<u8>);
+
+    /// Returns the certificate that the peer authenticated with, in DER. Valid only after the handshake.
+    fn peer_certificate(&self) -> Option<&[u8]> {
+        None
+    }
+}
+
+/// A transport together with its buffers and state for one socket.
+pub struct Layer {
+    transport: Box<dyn Transport>,
+    /// Whether the handshake has completed.
+    pub is_open: bool,
+    /// Whether the transport has reported an error and the connection is shut down.
+    pub has_failed: bool,
+    /// Whether the peer has signalled the end of its data. Any further input is dropped.
+    has_ended: bool,
+    /// Whether the service awaits the end of the handshake as part of connecting.
+    pub connecting: bool,
+    /// Received handshake bytes that are waiting for their turn.
+    pub handshake_input: Vec<u8>,
+    /// Plaintext that the service has not taken yet.
+    pub buffered: Vec<u8>,
+    /// The service's buffer for the next plaintext, and the maximum number of bytes to add.
+    pub into: Option<(Vec<u8>, usize)>,
+    /// Control messages that the kernel has not accepted yet.
+    control_output: Vec<u8>,
+}
+
+impl Layer {
+    pub fn new(transport: Box<dyn Transport>) -> Layer {
+        Layer {
+            transport,
+            is_open: false,
+            has_failed: false,
+            has_ended: false,
+            connecting: false,
+            handshake_input: Vec::new(),
+            buffered: Vec::new(),
+            into: None,
+            control_output: Vec::new(),
+        }
+    }
+
+    /// Decodes `wire` and appends the plaintext to `plain`. If `is_sending` is set, control messages are held back.
+    pub fn receive(&mut self, fd: RawFd, wire: &[u8], plain: &mut Vec<u8>, is_sending: bool) -> io::Result<()> {
+        if self.has_failed || self.has_ended {
+            return Ok(());
+        }
+        let mut progress = self.transport.receive(wire, plain, &mut self.control_output);
+        if !is_sending {
+            self.flush_control_output(fd);
+        }
+        // Unsent handshake bytes would deadlock, with each side waiting for the other.
+        let room = if self.is_open { ANSWER_BYTES } else { 0 };
+        if progress.is_ok() && self.control_output.len() > room {
+            progress = Err(io::Error::other("the peer does not read the control messages that it requested"));
+        }
+        match progress {
+            Ok(Progress::Handshake) => {}
+            Ok(Progress::Open) => self.is_open = true,
+            Ok(Progress::Ended) => {
+                self.is_open = true;
+                self.has_ended = true;
+                // The kernel then reports EOF after all data received so far.
+                descriptor::shutdown_read(fd);
+            }
+            Err(_) => {
+                self.has_failed = true;
+                // Shut down immediately, however long the service takes to close the socket.
+                descriptor::hang_up(fd);
+            }
+        }
+        progress.map(drop)
+    }
+
+    /// Returns whether control messages are waiting for a send to complete or for buffer space.
+    pub fn has_control_output(&self) -> bool {
+        !self.control_output.is_empty()
+    }
+
+    pub fn peer_certificate(&self) -> Option<&[u8]> {
+        self.transport.peer_certificate().filter(|_| self.is_open)
+    }
+
+    /// Sends as many pending control bytes as fit. No send may be in flight.
+    pub fn flush_control_output(&mut self, fd: RawFd) {
+        if !self.control_output.is_empty() {
+            let sent = descriptor::send_now(fd, &self.control_output);
+            self.control_output.drain(..sent);
+        }
+    }
+
+    /// Appends the pending control messages and then the encoding of `plain` to `wire`.
+    pub fn seal(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
+        wire.append(&mut self.control_output);
+        self.transport.send(plain, wire);
+    }
+
+    /// Sends the close notification. No send may be in flight.
+    pub fn end(&mut self, fd: RawFd) {
+        if self.is_open && !self.has_failed {
+            self.transport.end(&mut self.control_output);
+            self.flush_control_output(fd);
+        }
+    }
+
+    /// Moves bytes from `plain` into the service's pending receive buffer and returns that buffer. Returns `None` if
+    /// there is no such buffer or no data.
+    pub fn fill(&mut self, plain: &mut Vec<u8>) -> Option<Vec<u8>> {
+        let (mut buffer, max) = self.into.take_if(|_| !plain.is_empty())?;
+        let taken = plain.len().min(max).min(buffer.capacity() - buffer.len());
+        buffer.extend_from_slice(&plain[..taken]);
+        plain.drain(..taken);
+        Some(buffer)
+    }
+}
+
+/// A connection that belongs to no executor, between [`Io::detach`](super::Io::detach) and
+/// [`Io::attach`](super::Io::attach).
+pub struct Detached {
+    pub(super) fd: OwnedFd,
+    pub(super) layer: Option<Box<Layer>>,
+}
+
+/// Wraps a connected descriptor that has no transport.
+impl<T: Into<OwnedFd>> From<T> for Detached {
+    fn from(fd: T) -> Detached {
+        Detached { fd: fd.into(), layer: None }
+    }
+}
+
+impl AsFd for Detached {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
+impl AsRawFd for Detached {
+    fn as_raw_fd(&self) -> RawFd {
+        self.fd.as_raw_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests;

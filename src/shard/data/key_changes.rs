@@ -1,0 +1,81 @@
+//! Key-change hooks (WATCH, tracking, blocked clients, keyspace events), run on the shard that owns the keys.
+//!
+//! While any hook is active, the keyspace records each change. The records are processed in order after the command
+//! that made them.
+
+use crate::shard::push::tracking::Cause;
+use crate::shard::{Shard, ShardIo};
+use crate::keyspace::{Change, Changes, EventClass, ChangeKind};
+use crate::runtime::{ExecutorId, SocketId};
+use crate::tracking::Place;
+use crate::transaction::checkout::CheckOut;
+
+/// The client whose command made a change: its shard and its socket there.
+pub type Author = (ExecutorId, SocketId);
+
+impl Shard {
+    /// Returns whether any key-change hook is active.
+    pub(in crate::shard) fn watches_keys(&self) -> bool {
+        !self.transactions.watches().is_empty()
+            || self.caching.watches_keys()
+            || !self.transactions.waiters().is_empty()
+            || self.config.notify_keyspace_events.any()
+    }
+
+    /// Processes the recorded changes to this shard's keys. `author` is the client that made them; expiry and eviction
+    /// have none.
+    #[cold]
+    pub(in crate::shard) fn process_key_changes(&mut self, io: &mut ShardIo, author: Option<Author>) {
+        let changes = self.data.keyspace.changes.take();
+        self.process_changes(io, &changes, author);
+    }
+
+    /// Processes change records that were set aside, such as those of a script.
+    pub(in crate::shard) fn process_changes(&mut self, io: &mut ShardIo, changes: &Changes, author: Option<Author>) {
+        self.run_hooks(io, changes, |shard, key, cause| shard.invalidate(key, author, Place::Last, cause));
+    }
+
+    /// Processes the changes of a command whose reply has the number `sequence` in its client's reply queue.
+    #[cold]
+    pub(in crate::shard) fn process_request_changes(&mut self, io: &mut ShardIo, author: Author, sequence: u32) {
+        let (changes, place) = (self.data.keyspace.changes.take(), Place::After(sequence));
+        self.run_hooks(io, &changes, |shard, key, cause| shard.invalidate(key, Some(author), place, cause));
+    }
+
+    /// Processes the changes that come back with lent keys. The borrower has already sent their invalidations.
+    pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
+        self.run_hooks(io, &checkout.changes, |shard, key, _| shard.restore_readers(checkout, key));
+    }
+
+    /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.
+    fn run_hooks(&mut self, io: &mut ShardIo, changes: &Changes, track: impl Fn(&mut Shard, &[u8], Cause)) {
+        for (change, key, cause) in with_causes(changes.iter()) {
+            match change.what {
+                ChangeKind::Modified => {
+                    self.transactions.note_modified(usize::from(change.db), change.hash);
+                    track(self, key, cause);
+                    if !self.transactions.waiters().is_empty() {
+                        self.key_changed(usize::from(change.db), change.hash);
+                    }
+                }
+                ChangeKind::Event(class, name) => self.publish_event(io, change.db, class, name, key),
+            }
+        }
+    }
+}
+
+/// Pairs each change record with its cause, which is derived from the event that follows it.
+pub(in crate::shard) fn with_causes<'a>(
+    notes: impl Iterator<Item = (&'a Change, &'a [u8])>,
+) -> impl Iterator<Item = (&'a Change, &'a [u8], Cause)> {
+    let mut notes = notes.peekable();
+    std::iter::from_fn(move || {
+        let (change, key) = notes.next()?;
+        let cause = match notes.peek().map(|(next, _)| next.what) {
+            Some(ChangeKind::Event(EventClass::Expired, _)) => Cause::Expiry,
+            Some(ChangeKind::Event(EventClass::Evicted, _)) => Cause::Eviction,
+            _ => Cause::Command,
+        };
+        Some((change, key, cause))
+    })
+}

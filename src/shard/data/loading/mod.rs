@@ -1,0 +1,335 @@
+//! Loads a snapshot from a primary into the shard that owns its keys.
+//!
+//! The keys go into a separate data set ([`Incoming`](crate::keyspace::Incoming)), which replaces the live one on all
+//! shards at the same moment. Until then the live one is either served or empty, as the caller decides.
+//!
+//! Each data set has an id, so that leftovers of an aborted load are not mixed into the next one.
+
+use std::time::{Duration, Instant};
+
+use super::own_expiries::OwnExpiries;
+use super::snapshot::key_delay;
+use crate::commands::Error;
+use crate::keyspace::{Incoming, KeyHash, Kind, NewCollection, NewStr, Policy, Value};
+use crate::rdb::frame::{Frame, decode_frame};
+use crate::rdb::{self, Reason, Record, Records, Text};
+use crate::runtime::REPLICATION;
+use crate::script::Libraries;
+use crate::shard::control::Control;
+use crate::shard::limits::MAX_STRING_BYTES;
+use crate::shard::role::{Loading, Role};
+use crate::shard::{Shard, ShardIo};
+use crate::types::{Encodings, Object};
+
+/// Number of records whose memory is prefetched together.
+const PREFETCH_RECORDS: usize = 16;
+
+/// Largest frame scratch buffer that is kept for reuse.
+const KEEP_BYTES: usize = 1 << 20;
+
+/// The shard that compiles and installs a snapshot's functions.
+pub const LIBRARIES_SHARD: usize = 0;
+
+/// The part of a snapshot that goes to one shard.
+#[derive(Debug)]
+pub enum Parcel {
+    /// Records of that shard's keys.
+    Records { database: u16, bytes: Vec<u8>, offset: u64 },
+    /// A frame whose keys all belong to that shard.
+    Frame(Box<Frame>),
+    /// The source code of all function libraries.
+    Libraries(Vec<Vec<u8>>),
+}
+
+impl Parcel {
+    pub fn len(&self) -> usize {
+        match self {
+            Parcel::Records { bytes, .. } => bytes.len(),
+            Parcel::Frame(frame) => frame.len(),
+            Parcel::Libraries(codes) => codes.iter().map(|code| size_of_val(code) + code.len()).sum(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+/// Why records cannot be loaded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LoadError {
+    Damaged(rdb::Error),
+    /// A function library failed to load.
+    Library(Error),
+    /// The key already exists.
+    Duplicate {
+        offset: u64,
+        database: u16,
+        key: Vec<u8>,
+    },
+    /// The key belongs to another shard, or the database does not exist: the frame header is wrong.
+    Misplaced {
+        offset: u64,
+    },
+}
+
+impl std::fmt::Display for LoadError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            LoadError::Damaged(error) => error.fmt(f),
+            LoadError::Library(error) => write!(f, "a library of functions does not load: {error}"),
+            LoadError::Duplicate { offset, database, key } => {
+                let key = String::from_utf8_lossy(key);
+                write!(f, "RDB: from byte {offset} on: duplicate key '{key}' in database {database}")
+            }
+            LoadError::Misplaced { offset } => {
+                write!(f, "RDB: from byte {offset} on: a key is not where its frame says")
+            }
+        }
+    }
+}
+
+impl std::error::Error for LoadError {}
+
+impl From<rdb::Error> for LoadError {
+    fn from(error: rdb::Error) -> LoadError {
+        LoadError::Damaged(error)
+    }
+}
+
+/// A data set that is being loaded.
+pub struct Load {
+    /// Identifies this load.
+    id: u64,
+    incoming: Incoming,
+    libraries: Libraries,
+    /// Buffer for decoding frames.
+    scratch: Vec<u8>,
+    /// When the parcels received so far count as loaded, under `key-load-delay`.
+    delayed_until: Instant,
+}
+
+impl Shard {
+    /// Returns the number of keys in all databases.
+    pub fn key_count(&self) -> usize {
+        (0..self.data.keyspace.databases()).map(|database| self.data.keyspace.len(database)).sum()
+    }
+
+    /// Starts loading a data set, dropping any load in progress. With `flush`, the live data is deleted now. The caller
+    /// holds all locks and calls this on every shard.
+    pub fn begin_loading(&mut self, io: &mut ShardIo, id: u64, loading: Loading, flush: bool) {
+        self.drop_load();
+        self.data.load = Some(Box::new(Load {
+            id,
+            incoming: self.data.keyspace.incoming(),
+            libraries: Libraries::default(),
+            scratch: Vec::new(),
+            delayed_until: Instant::now(),
+        }));
+        if flush {
+            let garbage = self.data.keyspace.flush_all();
+            self.discard(garbage);
+            self.install_libraries(Libraries::default());
+            self.note_all_keys_changed(io, 2 * id);
+        }
+        self.set_loading(loading);
+    }
+
+    /// Loads a parcel and reports the result to the control executor.
+    pub(in crate::shard) fn on_parcel(&mut self, io: &mut ShardIo, id: u64, parcel: &Parcel) {
+        let loaded = self.load(id, parcel).map_err(|error| error.to_string());
+        let delay =
+            loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(self.config.key_load_delay, *keys, self.shards()));
+        let report = Control::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
+        match (self.executor(), &mut self.data.load) {
+            (Some((core, tasks)), Some(load)) if !delay.is_zero() => {
+                let now = Instant::now();
+                load.delayed_until = load.delayed_until.max(now) + delay;
+                let delay = load.delayed_until - now;
+                tasks.spawn(async move {
+                    core.tasks.sleep(delay).await;
+                    core.with(|shard, io| shard.send_to_control(io, report));
+                });
+            }
+            _ => self.send_to_control(io, report),
+        }
+    }
+
+    /// Inserts a parcel of this shard's keys and returns their number. Parcels of any other load are dropped.
+    pub fn load(&mut self, id: u64, parcel: &Parcel) -> Result<u64, LoadError> {
+        let Some(load) = self.data.load.as_mut().filter(|load| load.id == id) else { return Ok(0) };
+        let max_string_bytes = MAX_STRING_BYTES;
+        let run = |database: u16, offset: u64| Run {
+            database,
+            offset,
+            policy: &self.data.policy,
+            now_ms: self.now_ms,
+            max_string_bytes,
+            encodings: &self.data.encodings,
+        };
+        match parcel {
+            Parcel::Records { database, bytes, offset } => {
+                let damaged = |reason| rdb::Error { offset: *offset, reason };
+                let records = Records::new(bytes, max_string_bytes).map(|record| record.map_err(damaged));
+                insert_all(&mut load.incoming, &run(*database, *offset), records)
+            }
+            Parcel::Libraries(codes) => {
+                load.libraries = self.scripts.compile_libraries(codes).map_err(LoadError::Library)?;
+                Ok(0)
+            }
+            Parcel::Frame(frame) => {
+                let records = decode_frame(frame, &mut load.scratch, max_string_bytes)?;
+                let loaded = insert_all(&mut load.incoming, &run(frame.db(), frame.offset), records);
+                if load.scratch.capacity() > KEEP_BYTES {
+                    load.scratch = Vec::new();
+                }
+                loaded
+            }
+        }
+    }
+
+    /// Replaces the live data set with the loaded one. The caller holds all locks and calls this on every shard.
+    pub fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
+        let Some(load) = self.data.load.take_if(|load| load.id == id) else { return };
+        let garbage = self.data.keyspace.adopt(load.incoming);
+        self.discard(garbage);
+        self.data.own_expiries = OwnExpiries::default();
+        self.install_libraries(load.libraries);
+        self.note_all_keys_changed(io, 2 * id + 1);
+        for database in 0..self.data.keyspace.databases() {
+            self.database_changed(database);
+        }
+        // When restoring from the node's own files, more data follows.
+        self.set_loading(if self.role() == Role::Restoring { Loading::Blocking } else { Loading::No });
+    }
+
+    /// Drops a partly loaded data set. The live data stays.
+    pub fn abort_loading(&mut self, id: u64) {
+        if self.data.load.as_ref().is_some_and(|load| load.id == id) {
+            self.drop_load();
+            self.set_loading(Loading::No);
+        }
+    }
+
+    fn drop_load(&mut self) {
+        if let Some(load) = self.data.load.take() {
+            self.discard(load.incoming.into_garbage());
+        }
+    }
+
+    fn install_libraries(&self, libraries: Libraries) {
+        if self.id == LIBRARIES_SHARD {
+            self.shared.scripts.set_libraries(libraries);
+        }
+    }
+
+    /// Reports every key as changed to WATCH and tracking clients. `moment` must be unique per call.
+    fn note_all_keys_changed(&mut self, io: &mut ShardIo, moment: u64) {
+        for database in 0..self.data.keyspace.databases() {
+            self.transactions.note_all_modified(database);
+        }
+        // The control executor stands in as the flush's coordinator.
+        self.announce_flush(io, (REPLICATION, moment));
+    }
+}
+
+/// Parameters shared by a run of records.
+struct Run<'a> {
+    database: u16,
+    offset: u64,
+    policy: &'a Policy,
+    now_ms: u64,
+    max_string_bytes: u64,
+    encodings: &'a Encodings,
+}
+
+impl Run<'_> {
+    fn damaged(&self, reason: Reason) -> LoadError {
+        LoadError::Damaged(rdb::Error { offset: self.offset, reason })
+    }
+}
+
+/// Inserts records in small groups, so that their cache misses overlap.
+fn insert_all<'a>(
+    incoming: &mut Incoming,
+    run: &Run<'_>,
+    mut records: impl Iterator<Item = Result<Record<'a>, rdb::Error>>,
+) -> Result<u64, LoadError> {
+    let database = usize::from(run.database);
+    if database >= incoming.databases() {
+        return Err(LoadError::Misplaced { offset: run.offset });
+    }
+    let mut group: Vec<Record<'_>> = Vec::with_capacity(PREFETCH_RECORDS);
+    let mut hashes: Vec<KeyHash> = Vec::with_capacity(PREFETCH_RECORDS);
+    let mut count = 0;
+    loop {
+        group.clear();
+        hashes.clear();
+        for record in records.by_ref().take(PREFETCH_RECORDS) {
+            let record = record?;
+            let hash = incoming.hash(&record.key);
+            if !incoming.has_slot(hash.slot) {
+                return Err(LoadError::Misplaced { offset: run.offset });
+            }
+            hashes.push(hash);
+            group.push(record);
+        }
+        if group.is_empty() {
+            return Ok(count);
+        }
+        incoming.prefetch(database, &hashes);
+        for (record, hash) in group.iter().zip(&hashes) {
+            insert(incoming, run, record, *hash)?;
+        }
+        count += group.len() as u64;
+    }
+}
+
+#[inline]
+fn insert(incoming: &mut Incoming, run: &Run<'_>, record: &Record<'_>, hash: KeyHash) -> Result<(), LoadError> {
+    let clock = run.policy.loaded_clock(record.access, run.now_ms);
+    let database = usize::from(run.database);
+    let (key, expire_at_ms) = (&record.key, record.expire_at_ms);
+    if record.part {
+        let part = record.decode(run.max_string_bytes, run.encodings).map_err(|reason| run.damaged(reason))?;
+        let unpack = |kind: Kind, bytes: &[u8]| rdb::unpacked(kind, bytes, run.encodings);
+        let append = |whole: &mut Object| rdb::append(whole, &part, run.encodings);
+        let appended = incoming.extend(database, hash, key, unpack, append).unwrap_or(Err(Reason::OrphanPart));
+        return appended.map_err(|reason| run.damaged(reason));
+    }
+    let inserted = if record.kind == rdb::value::STRING {
+        let mut bytes = record.value;
+        let text = rdb::string::read_text(&mut bytes, run.max_string_bytes).map_err(|reason| run.damaged(reason))?;
+        let value = match text {
+            Text::Owned(text) => NewStr::Take(text.into()),
+            Text::Borrowed(_) | Text::Number(_) => NewStr::Copy(&text),
+        };
+        incoming.insert(database, hash, key, value, expire_at_ms, clock)
+    } else {
+        let value = match record.decode(run.max_string_bytes, run.encodings) {
+            Ok(value) => value,
+            // As in Redis, an empty collection is skipped.
+            Err(Reason::Empty) => return Ok(()),
+            Err(reason) => return Err(run.damaged(reason)),
+        };
+        match value {
+            Value::Packed(kind, bytes) => {
+                let value = NewCollection::Packed(kind, &bytes);
+                incoming.insert_collection(database, hash, key, value, expire_at_ms, clock)
+            }
+            Value::Object(object) => {
+                let value = NewCollection::Object(object);
+                incoming.insert_collection(database, hash, key, value, expire_at_ms, clock)
+            }
+            Value::Int(number) => incoming.insert(database, hash, key, NewStr::Int(number), expire_at_ms, clock),
+            Value::Str(text) => incoming.insert(database, hash, key, NewStr::Text(text), expire_at_ms, clock),
+        }
+    };
+    inserted.map_err(|_| {
+        let key = record.key.to_vec();
+        LoadError::Duplicate { offset: run.offset, database: run.database, key }
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,472 @@
+//! Fan-out for commands that involve several shards: a coordinator task queries the shards and sends the client one
+//! reply.
+//!
+//! A question is a closure that runs on the target shard between two commands. Its answer comes back as a message, so
+//! nothing is shared. This path serves rare commands (INFO, CONFIG SET, FLUSHALL), not ordinary commands on keys.
+
+use std::any::Any;
+use std::cell::Cell;
+use std::future::Future;
+use std::marker::PhantomData;
+use std::rc::Rc;
+
+use crate::shard::barrier::NO_CLIENT;
+use crate::shard::rebalance::client_moves::hold_moves;
+use crate::shard::control::Control;
+use crate::shard::data::key_changes::Author;
+use super::message::Job;
+use crate::shard::transactions::cross_shard::Work;
+use crate::shard::{Message, Shard, ShardIo};
+use crate::base::clock;
+use crate::commands::lookup::CommandId;
+use crate::commands::traits::CombinedFlags;
+use crate::commands::{Error, Outcome};
+use crate::journal::log::LogBlock;
+use crate::keyspace::ExpiryMode;
+use crate::observe::stats::CallResult;
+use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
+use crate::runtime::task::Sender;
+use crate::runtime::{Core, REPLICATION, SocketId};
+use crate::session::Routing;
+use crate::session::batch::Origin;
+use crate::session::client::{Client, PauseReason};
+use crate::slots::SlotMap;
+use crate::transaction::checkout::Plan;
+use crate::transaction::locks::{Claims, Mode};
+
+pub const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
+
+/// A command running in a task, with the executor that received it.
+pub struct Call {
+    pub core: Rc<Core<Shard>>,
+    pub args: OwnedArgs,
+    pub database: usize,
+    pub proto: Proto,
+    /// Whether it counts as an access to its keys.
+    pub touches: bool,
+    /// Whether it comes from the primary's stream or the node's files.
+    pub applied: bool,
+    pub routing: Routing,
+    pub client_id: u64,
+    pub socket: SocketId,
+    /// The client that sent it, or whose script calls it.
+    pub sender: Author,
+    /// Whether it is part of a MULTI block, which already holds all the locks it needs.
+    pub locked: bool,
+    /// The traits to recheck once the command has its locks. A block is checked as a whole instead.
+    traits: CombinedFlags,
+    /// Whether it depends on the slot map.
+    is_routed: Cell<bool>,
+    /// The time used for key expiry, if a script called it.
+    script_now_ms: Option<u64>,
+    /// The log block that it propagates into, if a script called it.
+    pub(in crate::shard) script_log: Cell<Option<LogBlock>>,
+}
+
+impl Call {
+    /// Creates a call for a script that holds the whole-node lock.
+    pub(in crate::shard) fn of_script(core: Rc<Core<Shard>>, args: &Args<'_>, from: usize, origin: Origin, now_ms: u64) -> Call {
+        Call {
+            core,
+            args: args.to_owned(),
+            database: origin.database.into(),
+            proto: origin.proto,
+            touches: origin.touches,
+            applied: origin.from_primary,
+            routing: origin.routing,
+            client_id: 0,
+            socket: NO_CLIENT,
+            sender: (from, origin.socket),
+            locked: true,
+            traits: CombinedFlags::default(),
+            is_routed: Cell::new(false),
+            script_now_ms: Some(now_ms),
+            script_log: Cell::new(Some(LogBlock::default())),
+        }
+    }
+
+    /// Evicts for the command, or refuses it, according to `maxmemory`. Skipped in a block, which is checked as a
+    /// whole.
+    pub fn make_room(&self, id: CommandId) -> Outcome {
+        self.here(|shard, _| if shard.gates.memory_limit && !self.locked { shard.make_room(id) } else { Ok(()) })
+    }
+
+    pub fn args(&self) -> Args<'_> {
+        self.args.args()
+    }
+
+    /// Runs `f` on this shard.
+    pub fn here<R>(&self, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
+        self.core.with(f)
+    }
+
+    /// Returns the number of shards.
+    pub fn shards(&self) -> usize {
+        self.here(|shard, _| shard.shards())
+    }
+
+    /// Returns the slot map, which stays valid until the call ends.
+    pub fn slots(&self) -> SlotMap {
+        self.here(|shard, _| {
+            shard.slot_moves.routed_calls += usize::from(!self.is_routed.replace(true));
+            shard.slots.clone()
+        })
+    }
+
+    /// Runs `f` on one shard.
+    pub async fn on<R: Send + 'static>(
+        &self,
+        shard: usize,
+        f: impl FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static,
+    ) -> Option<R> {
+        let (in_block, now_ms) = (self.locked, self.script_now_ms);
+        ask(&self.core, shard, move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, f))
+            .await
+    }
+
+    /// Runs `f` on every shard concurrently. Returns the answers in shard order.
+    pub async fn on_all<R: Send + 'static>(
+        &self,
+        f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+    ) -> Vec<R> {
+        let (in_block, now_ms) = (self.locked, self.script_now_ms);
+        on_all(&self.core, move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, &f))
+            .await
+    }
+
+    /// Runs `f` on every shard with connection moves suspended, so that `f` sees each client exactly once.
+    pub async fn on_all_clients<R: Send + 'static>(
+        &self,
+        f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+    ) -> Vec<R> {
+        let _hold = hold_moves(&self.core).await;
+        self.on_all(f).await
+    }
+
+    /// Runs `f` on one shard under the given locks, if the node's state still allows the command.
+    pub async fn on_locked<R: Send + 'static>(
+        &self,
+        shard: usize,
+        claims: Claims,
+        f: impl FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        if self.locked {
+            return self.on(shard, f).await.ok_or(SHUTTING_DOWN);
+        }
+        let traits = self.traits;
+        let answer = question(&self.core, shard, move |shard, io, answer| {
+            let job = move |shard: &mut Shard, io: &mut ShardIo, locked: Outcome| {
+                let value = locked.and_then(|()| shard.check_node_state(traits)).map(|()| f(shard, io));
+                answer.send_from_shard(shard, io, value);
+            };
+            shard.run_locked(io, &claims, Box::new(job));
+        });
+        answer.await.ok_or(SHUTTING_DOWN)?
+    }
+
+    /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to [`Call::unlock`].
+    pub async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
+        self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
+    }
+
+    /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to [`Call::unlock`].
+    pub async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
+        if keys.len() == 0 {
+            return Ok(None);
+        }
+        let mut plan = Plan::new(&self.slots(), self.socket);
+        let begin = |shard: &mut Shard, io: &mut ShardIo, sender| {
+            keys.for_each(|key| plan.lock(shard.data.keyspace.hasher().hash(key)));
+            shard.begin_transaction(io, plan, Work::Task { socket: self.socket, sender, traits: self.traits });
+        };
+        self.lock(begin).await
+    }
+
+    async fn lock(
+        &self,
+        begin: impl FnOnce(&mut Shard, &mut ShardIo, Sender<Result<usize, Error>>),
+    ) -> Result<Option<usize>, Error> {
+        if self.locked {
+            return Ok(None);
+        }
+        let (sender, receiver) = self.core.tasks.oneshot();
+        self.here(|shard, io| begin(shard, io, sender));
+        let lock = receiver.await.transpose()?;
+        let allowed = self.here(|shard, _| shard.check_node_state(self.traits));
+        if allowed.is_err() {
+            self.unlock(lock);
+        }
+        allowed.map(|()| lock)
+    }
+
+    /// Releases the locks taken by [`Call::lock_all`] or [`Call::lock_keys`].
+    pub fn unlock(&self, lock: Option<usize>) {
+        if let Some(transaction) = lock {
+            self.here(|shard, io| shard.end_transaction(io, transaction));
+        }
+    }
+
+    /// Returns the maximum reply size, from `client-output-buffer-limit`.
+    pub fn max_reply_bytes(&self) -> usize {
+        self.here(|shard, _| shard.dispatch.max_reply_bytes)
+    }
+
+    /// Fails a command whose reply would exceed the output limit, and closes its client as if the reply had been
+    /// written.
+    pub fn reply_too_large(&self) -> Error {
+        self.here(|shard, _| {
+            shard.with_connection(self.socket, |_, connection| {
+                let client = &mut connection.client;
+                client.output.overflowed |= !client.output.muted;
+            })
+        });
+        Error::text("ERR the reply is larger than client-output-buffer-limit allows")
+    }
+
+    /// Returns the reply `OK`.
+    pub fn ok(&self) -> Result<Out, Error> {
+        build_reply(self.proto, |out| {
+            out.ok();
+            Ok(())
+        })
+    }
+
+    /// Returns an integer reply.
+    pub fn int(&self, n: i64) -> Result<Out, Error> {
+        build_reply(self.proto, |out| {
+            out.int(n);
+            Ok(())
+        })
+    }
+}
+
+/// Runs `f` on one shard and returns its result. Yields `None` only if the process exits first.
+pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static>(
+    core: &Rc<Core<Shard>>,
+    to: usize,
+    f: F,
+) -> impl Future<Output = Option<R>> + use<R, F> {
+    question(core, to, |shard, io, answer| {
+        let value = f(shard, io);
+        answer.send_from_shard(shard, io, value);
+    })
+}
+
+/// Runs `f` on one shard. `f` may answer immediately or later.
+fn question<R, F>(core: &Rc<Core<Shard>>, to: usize, f: F) -> impl Future<Output = Option<R>> + use<R, F>
+where
+    R: Send + 'static,
+    F: FnOnce(&mut Shard, &mut ShardIo, Answer<R>) + Send + 'static,
+{
+    let answer = core.with(|shard, io| {
+        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
+        let answer = Answer { shard: shard.id, token: shard.questions.insert(sender), of: PhantomData };
+        let job: Job = Box::new(move |shard, io| f(shard, io, answer));
+        if to == shard.id {
+            job(shard, io)
+        } else {
+            io.post(to, Message::Question(job))
+        }
+        receiver
+    });
+    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
+}
+
+/// Runs a task on one shard and returns its result. Yields `None` only if the process exits first.
+pub fn ask_task<R, W, F>(core: &Rc<Core<Shard>>, to: usize, work: F) -> impl Future<Output = Option<R>> + use<R, W, F>
+where
+    R: Send + 'static,
+    W: Future<Output = R> + 'static,
+    F: FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
+{
+    question(core, to, |shard, _, answer| {
+        let Some((core, tasks)) = shard.executor() else { return };
+        tasks.spawn(async move {
+            let value = work(core.clone()).await;
+            core.with(|shard, io| answer.send_from_shard(shard, io, value));
+        });
+    })
+}
+
+/// Queries the control executor, which may answer immediately or later. Yields `None` if the process exits first.
+pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
+    core: &Rc<Core<Shard>>,
+    question: F,
+) -> impl Future<Output = Option<R>> + use<R, F> {
+    let answer = core.with(|shard, io| {
+        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
+        let answer = Answer { shard: shard.id, token: shard.questions.insert(sender), of: PhantomData };
+        shard.send_to_control(io, question(answer));
+        receiver
+    });
+    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
+}
+
+/// The handle for answering a question from a shard.
+pub struct Answer<R> {
+    shard: usize,
+    token: usize,
+    of: PhantomData<fn(R)>,
+}
+
+impl<R: Send + 'static> Answer<R> {
+    pub fn send(self, io: &mut ShardIo, value: R) {
+        io.post(self.shard, Message::Answer { token: self.token, value: Box::new(value) });
+    }
+
+    /// Answers from a shard. If that shard asked the question, delivers directly, since no executor posts to itself.
+    fn send_from_shard(self, shard: &mut Shard, io: &mut ShardIo, value: R) {
+        if self.shard == shard.id {
+            shard.on_answer(self.token, Box::new(value));
+        } else {
+            self.send(io, value);
+        }
+    }
+}
+
+/// Runs `f` on every shard concurrently. Returns the answers in shard order.
+pub async fn on_all<R: Send + 'static>(
+    core: &Rc<Core<Shard>>,
+    f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+) -> Vec<R> {
+    let shards = core.with(|shard, _| shard.shards());
+    let questions: Vec<_> = (0..shards).map(|shard| ask(core, shard, f.clone())).collect();
+    let mut answers = Vec::with_capacity(shards);
+    for question in questions {
+        answers.extend(question.await);
+    }
+    answers
+}
+
+impl Shard {
+    /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
+    pub(in crate::shard) fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
+        let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
+        reply.len() > self.dispatch.max_reply_bytes.saturating_sub(before)
+    }
+
+    /// Runs a call's closure on this shard. In a block, expired keys are hidden but not removed: the block may have
+    /// written them and is not logged yet, so replicas would see the removal before the write.
+    fn run_for_call<R>(
+        &mut self,
+        io: &mut ShardIo,
+        in_block: bool,
+        now_ms: Option<u64>,
+        f: impl FnOnce(&mut Shard, &mut ShardIo) -> R,
+    ) -> R {
+        if !in_block {
+            return f(self, io);
+        }
+        self.data.keyspace.set_expiry_mode(ExpiryMode::Hidden);
+        let real_ms = self.now_ms;
+        self.now_ms = now_ms.unwrap_or(real_ms);
+        let result = f(self, io);
+        self.now_ms = real_ms;
+        self.reset_expiry_mode();
+        result
+    }
+
+    /// Delivers the answer to one of this shard's questions.
+    pub(in crate::shard) fn on_answer(&mut self, token: usize, value: Box<dyn Any + Send>) {
+        if let Some(question) = self.questions.try_remove(token) {
+            question.send(value);
+        }
+    }
+
+    pub fn send_to_control(&self, io: &mut ShardIo, what: Control) {
+        io.post(REPLICATION, Message::Control(Box::new(what)));
+    }
+
+    /// Starts a task for a command. `work` produces the reply, and the client is paused until then.
+    pub(in crate::shard) fn start_call<F>(
+        &mut self,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        work: impl FnOnce(Rc<Call>) -> F + 'static,
+    ) where
+        F: Future<Output = Result<Out, Error>> + 'static,
+    {
+        let Some((core, tasks)) = self.executor() else {
+            return; // the executor is stopping
+        };
+        debug_assert!(
+            client.output.replies.is_empty(),
+            "a task's reply would overtake pending replies from other shards"
+        );
+        client.paused_by.add(PauseReason::TASK);
+        self.slot_moves.calls += 1;
+        let call = Rc::new(Call {
+            core,
+            args: args.to_owned(),
+            database: client.session.database,
+            proto: client.session.proto,
+            touches: self.touches(client, id),
+            applied: client.session.modes.from_primary,
+            routing: client.routing,
+            client_id: client.id,
+            socket: client.socket,
+            sender: (self.id, client.socket),
+            locked: client.session.modes.in_block,
+            traits: if client.session.modes.from_primary { CombinedFlags::default() } else { CombinedFlags::of(self.commands.get(id)) },
+            is_routed: Cell::new(false),
+            script_now_ms: None,
+            script_log: Cell::new(None),
+        });
+        tasks.spawn(async move {
+            let started = clock::ticks();
+            let outcome = work(call.clone()).await;
+            call.here(|shard, io| shard.finish_call(io, &call, id, outcome, started));
+        });
+    }
+
+    /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
+    pub(in crate::shard) fn record_call(&mut self, call: &Call, id: CommandId, outcome: &Result<Out, Error>, started: u64) -> u64 {
+        self.slot_moves.routed_calls -= usize::from(call.is_routed.get());
+        let nanoseconds = self.metrics.nanoseconds_since(started);
+        let result = if outcome.is_ok() { CallResult::Ok } else { CallResult::Failed };
+        self.metrics.stats.record_call(id.index(), nanoseconds, result);
+        if let Err(error) = outcome {
+            self.metrics.stats.record_error(error.message());
+        }
+        nanoseconds
+    }
+
+    /// Writes the reply of a finished task and resumes its client.
+    fn finish_call(&mut self, io: &mut ShardIo, call: &Call, id: CommandId, outcome: Result<Out, Error>, started: u64) {
+        self.slot_moves.calls -= 1;
+        let nanoseconds = self.record_call(call, id, &outcome, started);
+        self.with_connection(call.socket, |shard, connection| {
+            let client = &mut connection.client;
+            if shard.metrics.observes(nanoseconds) {
+                let reply_bytes = outcome.as_ref().map_or_else(|error| error.message().len() + "-\r\n".len(), Out::len);
+                shard.observe(client, id, &call.args(), nanoseconds, reply_bytes);
+            }
+            let in_block = client.session.modes.in_block;
+            client.output.reply_needs_fsync |= shard.gates.unsaved && shard.commands.get(id).may_reveal_data();
+            if !client.output.muted {
+                shard.clients.ensure_output_buffer(client);
+                match &outcome {
+                    Ok(out) if shard.is_too_large(client, out) => client.output.overflowed = true,
+                    Ok(out) => client.output.ready.append(out),
+                    Err(error) => Writer::new(&mut client.output.ready, client.session.proto).error(error.message()),
+                }
+            }
+            shard.clients.mark_for_flush(client);
+            if in_block {
+                client.paused_by.remove(PauseReason::TASK);
+                shard.continue_block(io, client);
+            } else {
+                client.output.muted = false;
+                shard.resume_client(client, PauseReason::TASK);
+            }
+        });
+    }
+}
+
+/// Writes a reply into a buffer of its own.
+pub fn build_reply(proto: Proto, write: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Result<Out, Error> {
+    let mut out = Out::default();
+    write(&mut Writer::new(&mut out, proto))?;
+    Ok(out)
+}

@@ -1,0 +1,194 @@
+//! Access control (ACL) on one shard: its copy of the users, permission checks, and the effect of user changes on
+//! clients.
+//!
+//! A command is checked on its client's shard when it arrives, and again when EXEC runs it or a key unblocks it. A
+//! script's commands are checked where the script runs, against the user as it was when the script arrived there. The
+//! commands of an unrestricted user are not checked (`Session::needs_acl_check`).
+
+use std::rc::Rc;
+
+use crate::shard::{Shard, ShardIo};
+use crate::acl::limits::LOGGED_NAME_BYTES;
+use crate::acl::log::{Context, Log};
+use crate::acl::{Change, Denial, Reason, Request, User, Users};
+use crate::base::clock;
+use crate::commands::lookup::CommandId;
+use crate::commands::{Error, Handler, Outcome, Server};
+use crate::config::Config;
+use crate::pubsub::Kind;
+use crate::resp::Args;
+use crate::runtime::SocketId;
+use crate::session::batch::Batch;
+use crate::session::client::Client;
+
+const NOT_SELECTED: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
+
+pub struct Access {
+    pub users: Users,
+    /// Denials on this shard since the last ACL LOG.
+    pub recent: Log,
+    /// The node-wide ACL log. Used only on the first shard.
+    pub log: Log,
+}
+
+impl Access {
+    pub fn new(config: &Config) -> Access {
+        Access { users: Users::new(&config.requirepass), recent: Log::default(), log: Log::default() }
+    }
+
+    /// Returns the user for a script from another shard. A user that is unknown here, because an ACL change is in
+    /// progress, has no permissions.
+    pub fn user_of_script(&self, name: &str) -> Rc<User> {
+        self.users.get(name.as_bytes()).cloned().unwrap_or_else(|| Rc::new(User::without_permissions(name)))
+    }
+}
+
+impl Shard {
+    pub(in crate::shard) fn acl_request<'a>(&'a self, id: CommandId, args: &Args<'a>, database: usize) -> Request<'a> {
+        Request { commands: &self.commands, id, args: *args, database }
+    }
+
+    /// Checks that a client may run or queue a command.
+    pub(in crate::shard) fn authorize(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+    ) -> Outcome {
+        let Some(user) = client.session.restricted_user() else { return Ok(()) };
+        let (database, context) = match &client.block.queued {
+            Some(multi) => (multi.database, Context::Multi),
+            None => (client.session.database, Context::TopLevel),
+        };
+        let request = self.acl_request(id, args, database);
+        match user.check(&request) {
+            Ok(()) if context == Context::Multi => Ok(()),
+            Ok(()) => user.check_sort(&request),
+            Err(denial) => {
+                let error = denial.error("NOPERM ");
+                client.traffic.last_command = Some(id);
+                self.deny(Some(io), client, denial, context);
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns whether all commands of a MULTI block are still allowed.
+    pub(in crate::shard) fn allows_block(&self, user: &User, batch: &Batch) -> bool {
+        batch.requests.iter().all(|queued| {
+            let request = self.acl_request(queued.command, &batch.args(queued), queued.origin.database.into());
+            user.check(&request).is_ok() && user.check_sort(&request).is_ok()
+        })
+    }
+
+    /// Checks that EXEC may run a command that was queued for `database`.
+    #[inline]
+    pub(in crate::shard) fn authorize_in_block(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        database: usize,
+    ) -> Outcome {
+        // The command would run in the wrong database, whose keys were not checked out.
+        if database != client.session.database
+            && !client.session.modes.from_primary
+            && !matches!(self.commands.get(id).handler, Handler::Server(Server::Select))
+        {
+            return Err(NOT_SELECTED);
+        }
+        let Some(user) = client.session.restricted_user() else { return Ok(()) };
+        let request = self.acl_request(id, args, database);
+        let Err(denial) = user.check(&request) else { return user.check_sort(&request) };
+        let error = denial.error_at_exec();
+        client.traffic.last_command = Some(self.dispatch.exec_id);
+        self.deny(Some(io), client, denial, Context::Multi);
+        Err(error)
+    }
+
+    // ACL log
+
+    /// Counts and logs a denial. Without `io`, the log lacks the client's file descriptor.
+    #[cold]
+    pub(in crate::shard) fn deny(&mut self, io: Option<&mut ShardIo>, client: &Client, denial: Denial, context: Context) {
+        self.count_denial(denial.reason);
+        let client = self.client_line(io, client);
+        self.log_denial(denial, context, client);
+    }
+
+    pub(in crate::shard) fn count_denial(&mut self, reason: Reason) {
+        let counters = &mut self.metrics.stats.counters;
+        match reason {
+            Reason::Database => counters.database_denied += 1,
+            Reason::Command => counters.command_denied += 1,
+            Reason::Key => counters.key_denied += 1,
+            Reason::Channel => counters.channel_denied += 1,
+            Reason::Auth => counters.auth_denied += 1,
+            Reason::TlsCertificate => counters.certificate_denied += 1,
+        }
+    }
+
+    /// Logs the denials of a script that finished on another shard or after a delay. Its client may have disconnected.
+    pub(in crate::shard) fn on_script_denials(&mut self, io: &mut ShardIo, socket: SocketId, denials: Vec<Denial>) {
+        let client = self.clients.get(socket).map(|client| self.client_line(Some(io), client));
+        self.log_script_denials(denials, &client.unwrap_or_default());
+    }
+
+    pub(in crate::shard) fn log_script_denials(&mut self, denials: Vec<Denial>, client: &str) {
+        denials.into_iter().for_each(|denial| self.log_denial(denial, Context::Script, client.to_owned()));
+    }
+
+    fn log_denial(&mut self, denial: Denial, context: Context, client: String) {
+        self.access.recent.record(denial, context, client, clock::unix_us(), self.config.acllog_max_len as usize);
+    }
+
+    pub(in crate::shard) fn client_line(&self, io: Option<&mut ShardIo>, client: &Client) -> String {
+        let mut info = self.describe(client, io.and_then(|io| io.fd(client.socket)).unwrap_or(-1), 0);
+        for name in [&mut info.name, &mut info.lib_name, &mut info.lib_ver] {
+            *name = name.chars().take(LOGGED_NAME_BYTES).collect();
+        }
+        let mut line = String::new();
+        info.write_line(&mut line);
+        line.truncate(line.trim_end().len());
+        line
+    }
+
+    // User changes
+
+    /// Applies a user change, and closes clients whose user was deleted or lost a channel that they subscribe to. The
+    /// client with id `asking` gets its reply first.
+    pub fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
+        self.access.users.apply(change);
+        let clients = self.clients.iter().map(|connection| &connection.client);
+        let revoked: Vec<_> =
+            clients.filter(|client| self.is_revoked(client)).map(|client| (client.id, client.socket)).collect();
+        self.clients.update_users(&self.access.users);
+        for (id, socket) in revoked {
+            self.with_connection(socket, |shard, connection| shard.end_client(&mut connection.client));
+            if Some(id) != asking {
+                self.close(io, socket);
+            }
+        }
+    }
+
+    fn is_revoked(&self, client: &Client) -> bool {
+        let Some(old) = client.session.user() else { return false };
+        let Some(new) = self.access.users.get(old.name().as_bytes()) else { return true };
+        let loses = |kind: Kind| {
+            let names = self.pubsub.registry.subscriptions(kind, client.socket);
+            names.iter().any(|name| !new.may_stay_subscribed(kind, name))
+        };
+        client.subscribed && !Rc::ptr_eq(old, new) && Kind::ALL.into_iter().any(loses)
+    }
+
+    /// A new `requirepass` replaces the passwords of the default user.
+    pub(in crate::shard) fn configure_access(&mut self, new: &Config) {
+        if new.requirepass != self.config.requirepass {
+            let default = self.access.users.default_user().with_password(&new.requirepass);
+            self.access.users.apply(&Change { set: vec![default], ..Change::default() });
+            self.clients.update_users(&self.access.users);
+        }
+    }
+}

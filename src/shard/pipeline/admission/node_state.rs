@@ -1,0 +1,130 @@
+//! Refuses commands because of the node's role, data state or replicas: READONLY, MISCONF, MASTERDOWN, LOADING and
+//! NOREPLICAS.
+//!
+//! A command is checked twice: on arrival, so that it fails fast, and when it runs, on the executing shard and under
+//! its locks. In between it may have waited for a lock, another shard or a key, while the node changed role or began
+//! loading.
+//!
+//! The checks run only while one of them can fail (`Gates::guarded`), in the same order as in Redis. Commands from the
+//! primary are never refused, since they have already happened.
+
+use std::sync::atomic::Ordering;
+
+use crate::shard::role::{Loading, Role};
+use crate::shard::{Shard, Shared};
+use crate::commands::lookup::CommandId;
+use crate::commands::traits::CombinedFlags;
+use crate::commands::{Command, Error, Flags, Outcome};
+use crate::config::Config;
+use crate::resp::Args;
+use crate::session::batch::Request;
+use crate::session::client::Client;
+
+const NO_REPLICAS: Error = Error::text("NOREPLICAS Not enough good replicas to write.");
+const READ_ONLY: Error = Error::text("READONLY You can't write against a read only replica.");
+const PRIMARY_DOWN: Error =
+    Error::text("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
+const LOADING: Error = Error::text("LOADING Redis is loading the dataset in memory");
+
+const NO_SNAPSHOT: Error = Error::text(
+    "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may modify the data set are disabled, because this instance is configured to report errors during writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for details about the RDB error.",
+);
+const NO_APPEND: Error =
+    Error::text("MISCONF Errors writing to the AOF file: the disk does not take it; the log says why");
+
+/// A disk failure that prevents clients from writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum DiskTrouble {
+    /// The last snapshot could not be saved, and `stop-writes-on-bgsave-error` is set.
+    Snapshot = 1,
+    /// The append-only file cannot be written.
+    AppendOnly = 2,
+}
+
+impl DiskTrouble {
+    fn of(shared: &Shared) -> Option<DiskTrouble> {
+        match shared.disk_trouble.load(Ordering::Relaxed) {
+            0 => None,
+            1 => Some(DiskTrouble::Snapshot),
+            _ => Some(DiskTrouble::AppendOnly),
+        }
+    }
+}
+
+/// Returns whether a primary accepts writes only while it has enough replicas.
+fn requires_replicas(config: &Config) -> bool {
+    config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0
+}
+
+impl Shard {
+    /// Returns whether the node's state could cause any command to be refused.
+    pub(in crate::shard) fn is_guarded(&self) -> bool {
+        self.role().is_replica()
+            || self.loading() != Loading::No
+            || requires_replicas(&self.config)
+            || DiskTrouble::of(&self.shared).is_some()
+            || self.shared.long_scripts.busy_kind().is_some()
+    }
+
+    /// Returns the traits to check for a client's command. For EXEC, these combine all commands of the block.
+    pub(in crate::shard) fn traits(&mut self, client: &Client, id: CommandId, command: &Command, args: &Args<'_>) -> CombinedFlags {
+        match &client.block.queued {
+            _ if client.session.modes.from_primary => CombinedFlags::default(),
+            Some(multi) if id == self.dispatch.exec_id => multi.traits(),
+            _ => self.scripts.traits(command, args),
+        }
+    }
+
+    /// Returns the combined traits of batched requests, excluding those from the primary.
+    pub(in crate::shard) fn traits_of(&self, requests: &[Request]) -> CombinedFlags {
+        let requests = requests.iter().filter(|request| !request.origin.from_primary);
+        requests.fold(CombinedFlags::default(), |all, request| all.and(CombinedFlags::of(self.commands.get(request.command))))
+    }
+
+    /// Checks that the node's state allows commands with these traits to run or be queued.
+    #[inline(never)]
+    pub(in crate::shard) fn check_node_state(&self, traits: CombinedFlags) -> Outcome {
+        let (has, lacks) = (traits.flags(), traits.lacking());
+        let writes = has.has(Flags::WRITE);
+        if writes && self.role() == Role::Primary {
+            self.disk_trouble()?;
+            // The calls of a script are checked in `may_call`, which exempts the busy script itself.
+            if !self.data.in_script {
+                self.check_writes_while_busy()?;
+            }
+        }
+        match self.role() {
+            Role::Primary if writes && !self.has_good_replicas() => return Err(NO_REPLICAS),
+            Role::Replica { .. } if writes && self.config.replica_read_only => return Err(READ_ONLY),
+            Role::Replica { .. } if self.refuses_stale_data() && lacks.has(Flags::STALE) => {
+                return Err(PRIMARY_DOWN);
+            }
+            Role::Primary | Role::Replica { .. } | Role::Restoring => {}
+        }
+        match self.loading() {
+            Loading::Blocking if lacks.has(Flags::LOADING) => Err(LOADING),
+            Loading::Async if has.has(Flags::NO_ASYNC_LOADING) => Err(LOADING),
+            Loading::No | Loading::Blocking | Loading::Async => Ok(()),
+        }
+    }
+
+    /// Returns whether this is a disconnected replica that must not serve stale data.
+    pub(in crate::shard) fn refuses_stale_data(&self) -> bool {
+        self.role() == (Role::Replica { link_up: false }) && !self.config.replica_serve_stale_data
+    }
+
+    /// Fails with MISCONF if the node cannot persist writes.
+    pub(in crate::shard) fn disk_trouble(&self) -> Outcome {
+        match DiskTrouble::of(&self.shared) {
+            None => Ok(()),
+            Some(DiskTrouble::Snapshot) => Err(NO_SNAPSHOT),
+            Some(DiskTrouble::AppendOnly) => Err(NO_APPEND),
+        }
+    }
+
+    fn has_good_replicas(&self) -> bool {
+        let wanted = self.config.min_replicas_to_write as usize;
+        !requires_replicas(&self.config) || self.shared.good_replicas.load(Ordering::Relaxed) >= wanted
+    }
+}

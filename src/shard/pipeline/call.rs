@@ -1,0 +1,81 @@
+//! A data command that is about to run, and how it is routed to a shard.
+
+use crate::commands::lookup::{CommandId, Commands};
+use crate::commands::{Command, Ctx, Flags, Outcome, keys};
+use crate::keyspace::KeyHash;
+use crate::resp::{Args, Proto};
+use crate::session::Routing;
+use crate::session::client::Client;
+
+/// A data command about to run.
+#[derive(Clone, Copy)]
+pub(in crate::shard) struct Call {
+    pub id: CommandId,
+    pub handler: DataHandler,
+    pub database: usize,
+    pub proto: Proto,
+    /// Whether it counts as an access to its keys.
+    pub touches: bool,
+    /// Whether the keys it reads are recorded for CLIENT TRACKING.
+    pub tracks: bool,
+    /// Whether it comes from this node's primary.
+    pub applied: bool,
+    pub routing: Routing,
+    /// The hash of its single key, if already computed.
+    pub hash: Option<KeyHash>,
+    /// Whether keys borrowed from other shards are available.
+    pub visiting: bool,
+    /// Whether it may block on a key.
+    pub blocks: bool,
+}
+
+impl Call {
+    /// Creates a non-blocking call on this shard's keys, in the client's selected database.
+    #[inline]
+    pub fn of(client: &Client, id: CommandId, handler: DataHandler, touches: bool) -> Call {
+        Call {
+            id,
+            handler,
+            database: client.session.database,
+            proto: client.session.proto,
+            touches,
+            tracks: client.tracks,
+            applied: client.session.modes.from_primary,
+            routing: client.routing,
+            hash: None,
+            visiting: false,
+            blocks: false,
+        }
+    }
+}
+
+pub(in crate::shard) type DataHandler = fn(&mut Ctx<'_>, &Args<'_>) -> Outcome;
+
+/// How a command is routed to a shard.
+#[derive(Clone, Copy, Debug)]
+pub enum Route {
+    /// No keys: any shard can run it.
+    Keyless,
+    /// A single key, at this argument index.
+    One(u8),
+    /// The keys must be extracted from the arguments.
+    Many,
+    /// The keys must be extracted from the arguments, and the command may block on them.
+    Blocking,
+}
+
+impl Route {
+    /// Returns the route of every command, indexed by id.
+    pub fn table(commands: &Commands) -> Vec<Route> {
+        (0..commands.count()).map(|id| Route::of(commands.get(CommandId(id as u16)))).collect()
+    }
+
+    fn of(command: &Command) -> Route {
+        match keys::single_key(command) {
+            _ if command.flags.has(Flags::BLOCKING) && !command.keys.is_empty() => Route::Blocking,
+            Some(index) => Route::One(index),
+            None if command.keys.is_empty() => Route::Keyless,
+            None => Route::Many,
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Fair scheduling: heavy clients ([`crate::session::usage`]) run in time slices, so that light clients do not wait for
+//! their pipelines.
+//!
+//! All heavy work on a shard shares one slice per tick. That covers the input of its own clients, which waits in a run
+//! queue, and batches from other shards, which wait in [`crate::shard::mesh::held_back`].
+//!
+//! Invariants
+//! - Heavy clients delay a light client's command by about one slice on each shard that it visits. A command, block or
+//!   script is never interrupted, nor is the last turn of a broken connection.
+//! - Waiting heavy work gets a slice at least every second tick, and a fifth to a half of a saturated executor.
+//! - While many heavy clients wait, their replies are sent once per [`LONG_SLICE_NS`], however short the slices are.
+//! - A client is in the run queue exactly while it has [`PauseReason::SLICE`].
+
+use std::collections::VecDeque;
+
+use crate::shard::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
+use crate::shard::{Shard, ShardIo};
+use crate::base::clock;
+use crate::runtime::SocketId;
+use crate::session::client::{Client, PauseReason};
+
+/// Number of waiting heavy clients and batches at which they get as much time as all other work. Fewer get
+/// proportionally less.
+const HEAVY_FOR_EQUAL_TIME: u64 = 4;
+
+#[derive(Default)]
+pub struct Fairness {
+    run_queue: VecDeque<SocketId>,
+    /// Time that the client at the head of the run queue has used of its turn.
+    turn_ns: u64,
+    /// Time left in this tick's slice.
+    slice_ns: u64,
+    /// When the last slice ended, in clock ticks, if it left work waiting.
+    waiting_since: Option<u64>,
+    /// When a light client was last served. `has_served_light` says whether that was in this tick.
+    light_seen_ms: u64,
+    has_served_light: bool,
+    /// Whether the last tick skipped its slice.
+    has_skipped: bool,
+    /// Alternates, so that neither kind of heavy work starves the other.
+    batches_first: bool,
+    /// Deadline, in clock ticks, for sending the replies of heavy clients. `gathers_replies` says whether they are held
+    /// in this tick.
+    replies_due: u64,
+    gathers_replies: bool,
+}
+
+impl Fairness {
+    pub fn begin_tick(&mut self, now_ms: u64, has_heavy_work: bool) {
+        // Work can also leave the queues outside a slice.
+        self.waiting_since = self.waiting_since.filter(|_| has_heavy_work);
+        if std::mem::take(&mut self.has_served_light) {
+            self.light_seen_ms = now_ms;
+        }
+        self.gathers_replies = false;
+        self.slice_ns = if self.has_light_clients(now_ms) { SLICE_NS } else { LONG_SLICE_NS };
+    }
+
+    fn has_light_clients(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.light_seen_ms) < LIGHT_CLIENTS_SEEN_MS
+    }
+
+    #[inline]
+    pub fn note_light_client(&mut self) {
+        self.has_served_light = true;
+    }
+
+    pub fn charge(&mut self, nanoseconds: u64) {
+        self.slice_ns = self.slice_ns.saturating_sub(nanoseconds);
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.run_queue.is_empty()
+    }
+
+    /// Returns whether this client runs first in the next slice.
+    #[inline]
+    pub fn is_next(&self, socket: SocketId) -> bool {
+        self.run_queue.front() == Some(&socket)
+    }
+
+    /// Returns whether this client's replies are held to be sent with those of other heavy clients. A peer with several
+    /// connections would otherwise be woken for each, which costs the sender a fifth of a slice.
+    #[inline]
+    pub fn gathers_replies(&self, client: &Client) -> bool {
+        self.gathers_replies && client.is_heavy()
+    }
+
+    /// Makes a client wait for a slice. The client whose turn it is keeps its place.
+    pub fn enqueue(&mut self, client: &mut Client) {
+        client.paused_by.add(PauseReason::SLICE);
+        if !self.is_next(client.socket) {
+            self.run_queue.push_back(client.socket);
+        }
+    }
+
+    /// Removes a client that is about to leave this shard from the run queue.
+    pub fn dequeue(&mut self, client: &mut Client) {
+        if client.paused_by.has(PauseReason::SLICE) {
+            client.paused_by.remove(PauseReason::SLICE);
+            if self.is_next(client.socket) {
+                self.turn_ns = 0;
+            }
+            self.run_queue.retain(|socket| *socket != client.socket);
+        }
+    }
+}
+
+impl Shard {
+    /// Decides whether new input from an unpaused client runs now or waits for a slice.
+    #[inline]
+    pub(in crate::shard) fn schedule_input(&mut self, client: &mut Client) {
+        if !client.output.queued && client.output.replies.is_empty() {
+            client.traffic.usage.begin_burst();
+        }
+        if !client.is_heavy() {
+            self.fairness.note_light_client();
+        } else if !self.may_run_heavy() {
+            self.fairness.enqueue(client);
+        }
+    }
+
+    /// Whether heavy work that arrives now need not wait for the end of the tick.
+    pub(in crate::shard) fn may_run_heavy(&self) -> bool {
+        self.has_slice_left() && !self.has_heavy_work() && !self.fairness.has_light_clients(self.now_ms)
+    }
+
+    #[inline]
+    pub(in crate::shard) fn has_heavy_work(&self) -> bool {
+        self.fairness.has_queued() || self.batches.has_held_back()
+    }
+
+    /// Returns the deadline, in clock ticks, for heavy work that starts with the current command.
+    pub(in crate::shard) fn slice_end(&self) -> u64 {
+        self.metrics.ticks_from_command(self.fairness.slice_ns)
+    }
+
+    /// Gives the rest of the tick's slice to waiting heavy work.
+    pub(in crate::shard) fn run_heavy_work(&mut self, io: &mut ShardIo) {
+        let fairness = &mut self.fairness;
+        // Skip one slice so that replies to light clients are sent first.
+        fairness.has_skipped = fairness.has_served_light && !fairness.has_skipped;
+        if !fairness.has_skipped {
+            let waiting = (fairness.run_queue.len() + self.batches.held_back_len()) as u64;
+            let waited_ns = fairness.waiting_since.map_or(0, |since| self.metrics.nanoseconds_since(since));
+            let share_ns = waited_ns / HEAVY_FOR_EQUAL_TIME * waiting.min(HEAVY_FOR_EQUAL_TIME);
+            let slice_ns = fairness.slice_ns.max(share_ns);
+            fairness.slice_ns = slice_ns;
+            fairness.batches_first ^= true;
+            if fairness.batches_first {
+                self.run_heavy_batches(io);
+            }
+            self.run_queued_clients(io);
+            self.run_heavy_batches(io);
+            self.metrics.stats.counters.heavy_slices += u64::from(self.fairness.slice_ns < slice_ns);
+            let is_cut_short = !self.has_slice_left() && self.has_heavy_work();
+            self.fairness.waiting_since = is_cut_short.then(clock::ticks);
+        }
+        let fairness = &mut self.fairness;
+        fairness.gathers_replies =
+            fairness.run_queue.len() >= GATHER_HEAVY_CLIENTS && self.metrics.command_began() < fairness.replies_due;
+        if !fairness.gathers_replies {
+            fairness.replies_due = self.metrics.ticks_from_command(LONG_SLICE_NS);
+        }
+    }
+
+    /// Runs the input of a broken connection that was only waiting for a slice. A client may send commands and close
+    /// without reading the replies.
+    #[cold]
+    pub(in crate::shard) fn run_last_turn(&mut self, io: &mut ShardIo, socket: SocketId) {
+        self.with_connection(socket, |shard, connection| {
+            if connection.client.paused_by.has(PauseReason::SLICE) {
+                shard.fairness.dequeue(&mut connection.client);
+                shard.fairness.slice_ns = u64::MAX;
+                shard.receive(io, connection, &[]);
+                shard.fairness.slice_ns = 0;
+            }
+        });
+    }
+
+    pub(in crate::shard) fn has_slice_left(&self) -> bool {
+        self.fairness.slice_ns > 0
+    }
+
+    fn run_queued_clients(&mut self, io: &mut ShardIo) {
+        while self.has_slice_left()
+            && let Some(&socket) = self.fairness.run_queue.front()
+        {
+            let began = clock::ticks();
+            self.serve(io, socket, |shard, io, connection| {
+                connection.client.paused_by.remove(PauseReason::SLICE);
+                shard.receive(io, connection, &[]);
+            });
+            let has_more = self.clients.get(socket).is_some_and(|client| client.paused_by.has(PauseReason::SLICE));
+            let fairness = &mut self.fairness;
+            fairness.turn_ns += self.metrics.nanoseconds_since(began);
+            if !has_more || fairness.turn_ns >= HEAVY_TURN_NS {
+                fairness.turn_ns = 0;
+                fairness.run_queue.pop_front();
+                fairness.run_queue.extend(has_more.then_some(socket));
+            }
+        }
+    }
+}

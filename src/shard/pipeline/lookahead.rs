@@ -1,0 +1,121 @@
+//! Pipeline lookahead: parses several complete commands before the first one runs, so that the cache misses on their
+//! keys overlap (`Keyspace::prefetch`).
+//!
+//! Invariants
+//! - Only complete commands are taken. An incomplete command, a large value or an error is left to the connection's own
+//!   parser.
+//! - Parsing ahead has no side effects. Commands that were parsed but not executed are parsed again later.
+
+use crate::shard::Shard;
+use super::call::Route;
+use crate::commands::lookup::CommandId;
+use crate::keyspace::KeyHash;
+use crate::resp::Args;
+use crate::resp::parser::{Limits, Parsed, Parser};
+use crate::slots;
+
+/// Commands parsed at once: enough to overlap the misses, few enough that their cache lines stay in L1.
+pub const COMMANDS: usize = 16;
+
+/// One command that was parsed ahead.
+#[derive(Default)]
+struct Ahead {
+    parser: Parser,
+    /// Its byte range in the input.
+    start: usize,
+    end: usize,
+    known: Known,
+}
+
+/// Facts about a command that lookahead has already computed.
+#[derive(Clone, Copy, Default)]
+pub struct Known {
+    /// The command matching its name. The arity is not checked yet.
+    pub command: Option<CommandId>,
+    /// The slot of its key, if it has exactly one.
+    pub slot: Option<u16>,
+    /// The hash of that key, if this shard owns it.
+    pub hash: Option<KeyHash>,
+}
+
+#[derive(Default)]
+pub struct Lookahead {
+    commands: [Ahead; COMMANDS],
+    count: usize,
+    hashes: Vec<KeyHash>,
+}
+
+impl Lookahead {
+    /// Returns the number of parsed commands.
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Returns the arguments of a command parsed from `bytes`, and its precomputed facts.
+    pub fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> (Args<'a>, Known) {
+        let ahead = &self.commands[index];
+        (ahead.parser.args(&bytes[ahead.start..]), ahead.known)
+    }
+
+    /// Returns the offset at which a command ends.
+    pub fn end(&self, index: usize) -> usize {
+        self.commands[index].end
+    }
+
+    /// Discards the parsed commands.
+    pub fn clear(&mut self) {
+        for ahead in &mut self.commands[..self.count] {
+            ahead.parser.reset();
+        }
+        self.count = 0;
+    }
+
+    /// Parses whole commands from the front of `bytes`.
+    fn parse(&mut self, bytes: &[u8], limits: &Limits) {
+        let mut at = 0;
+        while self.count < COMMANDS {
+            let ahead = &mut self.commands[self.count];
+            match ahead.parser.parse(&bytes[at..], limits) {
+                Ok(Parsed::Command { consumed }) => {
+                    ahead.start = at;
+                    at += consumed;
+                    ahead.end = at;
+                    ahead.known = Known::default();
+                    self.count += 1;
+                }
+                Ok(Parsed::Nothing { .. } | Parsed::Incomplete | Parsed::Large { .. }) | Err(_) => {
+                    ahead.parser.reset();
+                    return;
+                }
+            }
+        }
+    }
+}
+
+impl Shard {
+    /// Parses complete commands from the front of `bytes`, and prefetches the keys that this shard owns.
+    pub(in crate::shard) fn read_ahead(&self, ahead: &mut Lookahead, database: usize, bytes: &[u8], limits: &Limits) {
+        ahead.clear();
+        ahead.parse(bytes, limits);
+        ahead.hashes.clear();
+        for command in &mut ahead.commands[..ahead.count] {
+            let args = command.parser.args(&bytes[command.start..]);
+            let Some(id) = self.commands.lookup(&args) else { continue };
+            command.known.command = Some(id);
+            if let Route::One(index) = self.dispatch.route(id)
+                && let Some(key) = args.opt(index.into())
+            {
+                let slot = slots::slot_of(key);
+                command.known.slot = Some(slot);
+                if self.data.keyspace.slots().contains(slot) {
+                    let hash = self.data.keyspace.hash(key, slot);
+                    command.known.hash = Some(hash);
+                    ahead.hashes.push(hash);
+                }
+            }
+        }
+        if ahead.count > 1 {
+            self.data.keyspace.prefetch(database, &ahead.hashes);
+        }
+    }
+}

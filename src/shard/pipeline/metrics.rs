@@ -1,0 +1,314 @@
+//! Per-shard command metrics: durations, counts, command logs, hot keys, slot statistics and the latency monitor.
+//!
+//! The last four cost a command one comparison, [`Metrics::observes`]. While sizes are logged, or hot keys or slots are
+//! tracked, it is true for every command. The same comparison samples commands by time, for the placement of slots and
+//! connections.
+
+use std::sync::atomic::Ordering;
+
+use crate::shard::limits::{HEAT_SAMPLES, MAX_PERIODS_PER_SAMPLE, SAMPLE_PERIOD_US};
+use crate::shard::{Shard, Shared};
+use crate::base::clock::{self, TickRate};
+use crate::base::sys::CpuTime;
+use crate::commands::lookup::CommandId;
+use crate::commands::redaction::RedactedArgs;
+use crate::commands::{Command, Flags, keys};
+use crate::config::Config;
+use crate::observe::commandlog::{CommandLog, Kind, Sender};
+use crate::observe::hotkeys::{Cost, HotKeys, Times};
+use crate::observe::latency::LatencyMonitor;
+use crate::observe::slot_stats::{SlotStats, Usage};
+use crate::observe::stats::{LatencyTracking, ShardStats};
+use crate::resp::Args;
+use crate::session::batch::Response;
+use crate::session::client::Client;
+use crate::slots::slot_of;
+
+const SAMPLE_PERIOD_NANOSECONDS: i64 = SAMPLE_PERIOD_US as i64 * 1000;
+
+pub struct Metrics {
+    pub stats: ShardStats,
+    /// Indexed by [`Kind`].
+    logs: [CommandLog; Kind::COUNT],
+    /// Present from HOTKEYS START until HOTKEYS RESET.
+    hot_keys: Option<Box<HotKeys>>,
+    pub slots: SlotStats,
+    pub latency: LatencyMonitor,
+    /// The shortest command duration that matters to a command log or the latency monitor.
+    logged_from_nanoseconds: u64,
+    /// Equal to `logged_from_nanoseconds`, or 0 while hot keys or slots are tracked.
+    observed_from_nanoseconds: u64,
+    /// Command time until a command is observed. Never above `observed_from_nanoseconds`, so a command of that duration
+    /// always uses it up.
+    budget_nanoseconds: i64,
+    /// Command time from the end of the budget to the next sample. `None` on a node with one shard, which takes no
+    /// samples.
+    sample_after_nanoseconds: Option<i64>,
+    /// Slots with their sampled microseconds.
+    heat: Vec<(u16, u32)>,
+    rate: TickRate,
+    /// When the tick and the running command began, in clock ticks.
+    tick_began: u64,
+    command_began: u64,
+}
+
+impl Metrics {
+    pub fn new(shared: &Shared, config: &Config, commands: usize) -> Metrics {
+        let mut metrics = Metrics {
+            stats: ShardStats::new(commands),
+            logs: shared.next_log_ids.clone().map(|ids| CommandLog::new(ids, -1, 0)),
+            hot_keys: None,
+            slots: SlotStats::default(),
+            latency: LatencyMonitor::new(config.latency_monitor_threshold),
+            logged_from_nanoseconds: 0,
+            observed_from_nanoseconds: 0,
+            budget_nanoseconds: 0,
+            sample_after_nanoseconds: None,
+            heat: Vec::new(),
+            rate: TickRate::measure(),
+            tick_began: clock::ticks(),
+            command_began: 0,
+        };
+        metrics.configure(config);
+        metrics
+    }
+
+    pub fn set_shards(&mut self, shards: usize) {
+        self.sample_after_nanoseconds = (shards > 1).then_some(SAMPLE_PERIOD_NANOSECONDS);
+        self.renew_budget();
+    }
+
+    pub fn configure(&mut self, config: &Config) {
+        for (kind, threshold, max_len) in [
+            (Kind::Slow, config.slowlog_log_slower_than, config.slowlog_max_len),
+            (Kind::LargeRequest, config.commandlog_request_larger_than, config.commandlog_large_request_max_len),
+            (Kind::LargeReply, config.commandlog_reply_larger_than, config.commandlog_large_reply_max_len),
+        ] {
+            self.log(kind).set_threshold(threshold);
+            self.log(kind).set_max_len(max_len as usize);
+        }
+        self.latency.set_threshold_ms(config.latency_monitor_threshold);
+        self.slots.set_enabled(config.cluster_slot_stats_enabled && (config.cluster_enabled || config.core_endpoints));
+        self.logged_from_nanoseconds = logged_from_nanoseconds(config);
+        self.update_threshold();
+        self.stats.set_latency_tracking(if config.latency_tracking {
+            LatencyTracking::On
+        } else {
+            LatencyTracking::Off
+        });
+    }
+
+    fn update_threshold(&mut self) {
+        let tracks = self.slots.is_enabled() || self.hot_keys().is_some_and(HotKeys::is_active);
+        self.observed_from_nanoseconds = if tracks { 0 } else { self.logged_from_nanoseconds };
+        self.renew_budget();
+    }
+
+    /// Resets the budget. Returns the microseconds that the latest command represents as a sample, or 0 if it is not
+    /// sampled.
+    fn renew_budget(&mut self) -> u32 {
+        let threshold = i64::try_from(self.observed_from_nanoseconds).unwrap_or(i64::MAX);
+        let left = std::mem::replace(&mut self.budget_nanoseconds, threshold);
+        let Some(after) = &mut self.sample_after_nanoseconds else { return 0 };
+        let overdue = -after.saturating_add(left).max(-i64::MAX);
+        let periods = overdue.div_euclid(SAMPLE_PERIOD_NANOSECONDS) + 1;
+        let until_next = SAMPLE_PERIOD_NANOSECONDS - overdue.rem_euclid(SAMPLE_PERIOD_NANOSECONDS);
+        self.budget_nanoseconds = threshold.min(until_next);
+        *after = until_next - self.budget_nanoseconds;
+        periods.clamp(0, MAX_PERIODS_PER_SAMPLE.into()) as u32 * SAMPLE_PERIOD_US
+    }
+
+    pub fn log(&mut self, kind: Kind) -> &mut CommandLog {
+        &mut self.logs[kind as usize]
+    }
+
+    pub fn hot_keys(&self) -> Option<&HotKeys> {
+        self.hot_keys.as_deref()
+    }
+
+    pub fn set_hot_keys(&mut self, hot_keys: Option<HotKeys>) {
+        self.hot_keys = hot_keys.map(Box::new);
+        self.update_threshold();
+    }
+
+    /// Stops tracking hot keys, keeping the results.
+    pub fn stop_hot_keys(&mut self) {
+        if let Some(hot_keys) = &mut self.hot_keys {
+            hot_keys.stop(read_times());
+        }
+        self.update_threshold();
+    }
+
+    pub fn stop_overdue_hot_keys(&mut self, now_ms: u64) {
+        if self.hot_keys().is_some_and(|hot_keys| hot_keys.is_overdue(now_ms)) {
+            self.stop_hot_keys();
+        }
+    }
+
+    pub fn begin_tick(&mut self) {
+        self.tick_began = clock::ticks();
+    }
+
+    pub fn end_tick(&mut self) {
+        self.stats.counters.ticks += 1;
+        self.stats.counters.tick_nanos += self.nanoseconds_since(self.tick_began);
+    }
+
+    #[inline]
+    pub fn begin_command(&mut self) {
+        self.command_began = clock::ticks();
+    }
+
+    /// Returns when the running command began, in clock ticks.
+    #[inline]
+    pub fn command_began(&self) -> u64 {
+        self.command_began
+    }
+
+    /// Returns the time, in clock ticks, that lies `nanoseconds` after the start of the running command.
+    pub fn ticks_from_command(&self, nanoseconds: u64) -> u64 {
+        self.command_began.saturating_add(self.rate.ticks(nanoseconds))
+    }
+
+    /// Returns the duration of the command that has just run, in nanoseconds. One clock reading ends a command and
+    /// begins the next, so the duration includes parsing and routing.
+    #[inline]
+    pub fn lap(&mut self) -> u64 {
+        self.lap_since(self.command_began)
+    }
+
+    /// Returns the nanoseconds since `ticks`, and starts timing the next command.
+    #[inline]
+    pub fn lap_since(&mut self, ticks: u64) -> u64 {
+        self.command_began = clock::ticks();
+        self.rate.nanoseconds(ticks, self.command_began)
+    }
+
+    /// Returns the time since the last command.
+    pub fn idle_nanoseconds(&self) -> u64 {
+        self.nanoseconds_since(self.command_began)
+    }
+
+    #[inline]
+    pub fn nanoseconds_since(&self, ticks: u64) -> u64 {
+        self.rate.nanoseconds(ticks, clock::ticks())
+    }
+
+    /// Charges a command of this duration to the budget. If true, it must be passed to [`Shard::observe`].
+    #[inline]
+    pub fn observes(&mut self, nanoseconds: u64) -> bool {
+        self.budget_nanoseconds = self.budget_nanoseconds.wrapping_sub_unsigned(nanoseconds);
+        self.budget_nanoseconds <= 0
+    }
+
+    /// Counts a finished command, on its client's shard.
+    #[inline]
+    pub fn record(&mut self, id: CommandId, response: &Response) {
+        self.stats.record_call(id.index(), response.nanoseconds, response.result);
+    }
+}
+
+impl Shard {
+    /// Feeds a finished command to the command logs, hot keys, slot statistics and latency monitor.
+    #[cold]
+    pub(in crate::shard) fn observe(
+        &mut self,
+        client: &Client,
+        id: CommandId,
+        args: &Args<'_>,
+        nanoseconds: u64,
+        reply_bytes: usize,
+    ) {
+        let command = self.commands.get(id);
+        let sampled_us = self.metrics.renew_budget();
+        if sampled_us > 0 {
+            self.sample(client, command, args, sampled_us);
+        }
+        if nanoseconds < self.metrics.observed_from_nanoseconds {
+            return;
+        }
+        let flags = command.flags;
+        let now_s = self.now_ms / 1000;
+        let (request_bytes, reply_bytes) = (args.request_bytes() as u64, reply_bytes as u64);
+        let measured =
+            [(Kind::Slow, nanoseconds / 1000), (Kind::LargeRequest, request_bytes), (Kind::LargeReply, reply_bytes)];
+        for (kind, value) in measured {
+            let log = self.metrics.log(kind);
+            if log.should_log(value) && !flags.has(Flags::SKIP_SLOWLOG) {
+                let sender = Sender { addr: &client.address(), name: client.identity.name.as_bytes() };
+                log.push(now_s, value, &RedactedArgs::of(Some(command), args), sender);
+            }
+        }
+        // Only part of a primary's stream passes through here, so none of it is counted.
+        if let Some(hot_keys) = &mut self.metrics.hot_keys
+            && hot_keys.is_active()
+            && !client.session.modes.from_primary
+        {
+            hot_keys.record(command, args, Cost { nanoseconds, bytes: request_bytes + reply_bytes });
+        }
+        if self.metrics.slots.is_enabled() {
+            let bytes_out = if client.session.modes.from_primary { 0 } else { reply_bytes };
+            self.count_for_slot(command, args, Usage { nanoseconds, bytes_in: request_bytes, bytes_out });
+        }
+        let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
+        self.metrics.latency.observe(event, now_s, nanoseconds / 1_000_000);
+    }
+
+    fn sample(&mut self, client: &Client, command: &Command, args: &Args<'_>, sampled_us: u32) {
+        let Some(slot) = first_slot(command, args) else { return };
+        if self.metrics.heat.len() < HEAT_SAMPLES {
+            self.metrics.heat.push((slot, sampled_us));
+        }
+        client.placement.sampled_us.update(|us| us.saturating_add(sampled_us));
+        client.placement.affinity.update(|affinity| affinity.with_sample(self.slots.shard_of(slot)));
+    }
+
+    /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command
+    /// time. Slots may repeat.
+    pub fn take_heat(&mut self) -> Vec<(u16, u32)> {
+        // Keep the buffer, so that sampling does not allocate.
+        let heat = self.metrics.heat.clone();
+        self.metrics.heat.clear();
+        heat
+    }
+
+    /// Counts a command from the primary's stream that was applied without a client.
+    #[cold]
+    pub(in crate::shard) fn count_applied_for_slot(&mut self, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
+        let usage = Usage { nanoseconds, bytes_in: args.request_bytes() as u64, bytes_out: 0 };
+        self.count_for_slot(self.commands.get(id), args, usage);
+    }
+
+    /// Adds a command's usage to its slot. Replication traffic is estimated from the request size, because measuring it
+    /// would slow every write.
+    fn count_for_slot(&mut self, command: &Command, args: &Args<'_>, mut usage: Usage) {
+        let Some(slot) = first_slot(command, args) else { return };
+        if command.flags.has(Flags::WRITE) {
+            usage.bytes_out += usage.bytes_in * self.shared.replicas.load(Ordering::Relaxed) as u64;
+        }
+        self.metrics.slots.add(slot, usage);
+    }
+}
+
+fn first_slot(command: &Command, args: &Args<'_>) -> Option<u16> {
+    let mut first = None;
+    keys::for_each_routed(command, args, |index| first = first.or(Some(index)));
+    first.and_then(|index| args.opt(index)).map(slot_of)
+}
+
+pub(in crate::shard) fn read_times() -> Times {
+    Times { unix_ms: clock::unix_ms(), cpu: CpuTime::of_process() }
+}
+
+/// Returns the shortest duration that matters to a command log or the latency monitor.
+fn logged_from_nanoseconds(config: &Config) -> u64 {
+    if config.commandlog_request_larger_than >= 0 || config.commandlog_reply_larger_than >= 0 {
+        return 0;
+    }
+    let log = u64::try_from(config.slowlog_log_slower_than).map_or(u64::MAX, |us| us.saturating_mul(1000));
+    let monitor = match config.latency_monitor_threshold {
+        0 => u64::MAX,
+        ms => ms.saturating_mul(1_000_000),
+    };
+    log.min(monitor)
+}

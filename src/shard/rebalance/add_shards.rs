@@ -1,0 +1,190 @@
+//! Adds shards to a running node (`CONFIG SET shards`).
+//!
+//! The main thread starts the new executors, which then wait. They join while the node is quiesced as for a slot move,
+//! with no call in progress. The control executor links to them first, then every shard. They own no slots until the
+//! balancer assigns some.
+//!
+//! Invariants
+//! - A new shard has all node-wide state. Anything broadcast before it joined is in its [`NodeState`], and later
+//!   messages wait in its mailboxes until it has applied that. An order from the control executor may be in both, so
+//!   orders must be idempotent.
+//! - When a shard links to the new shards, it repeats its announcements about its own clients to them.
+//! - Executors that never join exit when their [`PendingShards`] value is dropped.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, TryRecvError};
+
+use crate::shard::control::Control;
+use crate::shard::mesh::tasks::{ask, ask_control};
+use crate::shard::limits::THREAD_POLL;
+use crate::shard::role::Role;
+use crate::shard::{Hold, Message, Notice, Shard, ShardIo};
+use crate::acl;
+use crate::base::random::random_u64;
+use crate::config::{Config, PrimaryAddress};
+use crate::observe::hotkeys::HotKeys;
+use crate::pubsub::{Change, Kind};
+use crate::runtime::{Core, Executors, Links, Members};
+use crate::slots::{SlotMap, SlotSet, Topology};
+use crate::tracking::Mode;
+
+const SHUTTING_DOWN_MESSAGE: &str = "the server is shutting down";
+
+/// A request to the main thread.
+pub enum Request {
+    /// Start the shards that this configuration adds to `members`, if any. The error text is meant for the operator.
+    Start { config: Arc<Config>, members: Members<Message>, reply: mpsc::Sender<Result<Option<PendingShards>, String>> },
+    /// Also wait for these executors when the process exits.
+    Joined(Executors),
+    /// Wait for all executors to exit.
+    End,
+}
+
+/// Running executors that wait to join the node.
+pub struct PendingShards {
+    pub executors: Executors,
+    /// The control executor's links to the new shards. `shard_links` has those of each existing shard.
+    pub control_links: Links<Message>,
+    pub shard_links: Vec<Links<Message>>,
+    /// The channel on which each new shard waits for its initial state.
+    pub admissions: Vec<mpsc::Sender<NodeState>>,
+    /// The CPUs for the control executor after the change, if executors are pinned.
+    pub control_cpus: Option<Vec<usize>>,
+}
+
+impl PendingShards {
+    /// Returns the node's shard count including the new shards.
+    pub(in crate::shard) fn shards(&self) -> usize {
+        self.shard_links.len() + self.admissions.len()
+    }
+}
+
+/// The state that is identical on every shard, excluding the transient state of operations in progress.
+pub struct NodeState {
+    config: Arc<Config>,
+    slots: SlotMap,
+    users: acl::Change,
+    role: Role,
+    primary: Option<PrimaryAddress>,
+    logs_for_stream: bool,
+    logs_for_export: bool,
+    aborted_snapshot: Option<u64>,
+    /// Whether writes are paused for shutdown, the only hold that can begin while all keys are locked.
+    is_shutting_down: bool,
+    topology: Arc<Topology>,
+    importing: Option<SlotSet>,
+    hot_keys: Option<HotKeys>,
+    scripts_may_debug: bool,
+    active_expiry_disabled: bool,
+}
+
+/// Asks the main thread to start the shards that a configuration adds, if any.
+pub(in crate::shard) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<PendingShards>, String> {
+    let (reply, started) = mpsc::channel();
+    let config = Arc::new(config.clone());
+    core.with(|shard, io| shard.shared.starter.send(Request::Start { config, members: io.members(), reply }))
+        .map_err(|_| SHUTTING_DOWN_MESSAGE)?;
+    loop {
+        match started.try_recv() {
+            Ok(result) => return result,
+            Err(TryRecvError::Empty) => core.tasks.sleep(THREAD_POLL).await,
+            Err(TryRecvError::Disconnected) => return Err(SHUTTING_DOWN_MESSAGE.into()),
+        }
+    }
+}
+
+/// Adds the pending shards to the node. Runs on the first shard while the node is quiesced.
+pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
+    let Some(newcomers) = core.with(|shard, _| shard.pending_shards.take()) else { return };
+    let slots = core.with(|shard, _| shard.slots.with_shard_count(newcomers.shards()));
+    let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = newcomers;
+    // The answer arrives after all orders that the control executor sent only to the old shards.
+    ask_control(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
+    // The new shards would miss the order to stop.
+    if core.with(|shard, _| shard.shared.stopping.load(Ordering::SeqCst)) {
+        return;
+    }
+    let link = |(id, links)| {
+        let slots = slots.copy();
+        ask(core, id, move |shard, io| shard.add_shards(io, links, slots))
+    };
+    // This shard adds its links immediately, and nothing runs between that and the copy of its state.
+    let linked: Vec<_> = shard_links.into_iter().enumerate().map(link).collect();
+    core.with(|shard, _| {
+        // These sends cannot fail: the new shards are waiting, and the main thread's receiver outlives this executor.
+        admissions.iter().for_each(|admission| drop(admission.send(shard.node_state())));
+        drop(shard.shared.starter.send(Request::Joined(executors)));
+    });
+    for linked in linked {
+        linked.await;
+    }
+}
+
+/// Blocks a new shard until it is admitted, then starts its tasks. Runs before its first tick. Returns false if it will
+/// never be admitted.
+pub fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>) -> bool {
+    let Ok(state) = admission.recv() else { return false };
+    crate::shard::start(core);
+    core.with(|shard, io| shard.apply_node_state(io, state));
+    true
+}
+
+impl Shard {
+    fn add_shards(&mut self, io: &mut ShardIo, links: Links<Message>, slots: SlotMap) {
+        let new = self.shards()..slots.shard_count();
+        io.add_links(links);
+        self.slots = slots;
+        self.resize_per_shard_state();
+        self.announce_monitors(io);
+        for kind in Kind::ALL {
+            let names: Arc<[_]> = self.pubsub.registry.all_subscriptions(kind).cloned().collect();
+            let notice = || Notice::Subscriptions { kind, names: names.clone(), change: Change::Joined };
+            new.clone().for_each(|shard| self.notify(io, shard, notice()));
+        }
+        for client in self.clients.iter().map(|connection| &connection.client) {
+            let Some(settings) = client.tracking.as_deref().filter(|settings| settings.mode == Mode::Broadcast) else {
+                continue;
+            };
+            let notice = || Message::Notice(Box::new(Notice::TracksPrefixes(client.socket, settings.clone())));
+            new.clone().for_each(|shard| io.post(shard, notice()));
+        }
+    }
+
+    fn node_state(&self) -> NodeState {
+        NodeState {
+            config: self.config.clone(),
+            slots: self.slots.copy(),
+            users: acl::Change { set: self.access.users.iter().cloned().collect(), removed: Vec::new() },
+            role: self.role(),
+            primary: self.replication.primary.clone(),
+            logs_for_stream: self.data.logs_for_stream,
+            logs_for_export: self.data.logs_for_export,
+            aborted_snapshot: self.data.snapshots.aborted,
+            is_shutting_down: self.pauses.is_held_for(Hold::Shutdown),
+            topology: self.cluster.topology().clone(),
+            importing: self.data.importing.slots.clone(),
+            hot_keys: self.metrics.hot_keys().map(|hot_keys| hot_keys.for_another_shard(random_u64())),
+            scripts_may_debug: self.scripts.may_debug,
+            active_expiry_disabled: self.data.upkeep.active_expiry_disabled,
+        }
+    }
+
+    fn apply_node_state(&mut self, io: &mut ShardIo, state: NodeState) {
+        self.slots = state.slots;
+        self.set_config(state.config);
+        self.change_users(io, &state.users, None);
+        self.replication.primary = state.primary;
+        self.data.log_for_stream(state.logs_for_stream);
+        self.data.log_for_export(state.logs_for_export);
+        self.data.snapshots.aborted = state.aborted_snapshot;
+        self.data.importing.slots = state.importing;
+        self.data.upkeep.active_expiry_disabled = state.active_expiry_disabled;
+        self.scripts.may_debug = state.scripts_may_debug;
+        self.metrics.set_hot_keys(state.hot_keys);
+        self.take_topology(io, state.topology);
+        self.set_role(state.role);
+        self.hold_writes(Hold::Shutdown, state.is_shutting_down);
+    }
+}

@@ -1,0 +1,424 @@
+//! Load balancing: a task on the first shard measures the shards, consults the [`Balancer`], and moves slots and
+//! connections.
+//!
+//! Invariants
+//! - No measurement spans a slot move.
+//! - A shard that still has slots counts as active, even after a partial move.
+//! - A move required by the configuration is retried until it succeeds. A load-based move is retried only if the
+//!   balancer suggests it again.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tracing::info;
+
+use crate::shard::mesh::tasks::{ask, on_all};
+use crate::shard::limits::CLIENTS_WEIGHED_PER_ROUND;
+use super::cpu_gauge::CpuGauge;
+use crate::shard::role::Role;
+use super::slot_moves::{Need, add_shards, find_large_slots, move_slots};
+use crate::shard::{Shard, ShardIo, Shared};
+use crate::shard::server::reconfigure;
+use crate::balance::{Balancer, LoadMetrics, Decision, Sample, WARM};
+use crate::base::random::random_u64;
+use crate::base::sys;
+use crate::commands::{Error, Outcome};
+use crate::config::Balance;
+use crate::observe::info::BalanceInfo;
+use crate::observe::stats::Counters;
+use crate::runtime::Core;
+use crate::session::client::{Connection, PauseReason};
+use crate::slots::{SLOTS, SlotMap};
+
+const ROUND: Duration = Duration::from_millis(100);
+/// Delay before retrying a move that the configuration requires. Each attempt may stall clients.
+const RETRY: Duration = Duration::from_secs(1);
+/// Number of steps in which connections are spread after the shard count changes. `SPREAD_PAUSE` follows each step.
+const SPREAD_STEPS: usize = 4;
+const SPREAD_PAUSE: Duration = Duration::from_millis(20);
+/// Interval between counts of idle CPUs under steady load. `/proc/stat` is slow to read on large machines.
+const GAUGE_MS: u128 = 1_000;
+/// Assumed longest sleep of a busy executor, in seconds. Any other missing time is attributed to interrupts or the
+/// hypervisor.
+const LONGEST_SLEEP: f64 = 1e-3;
+/// CPU share below which a shard's connections are not inspected.
+const IDLE_CPU_SHARE: f64 = 0.01;
+/// The number of clients that a replication stream counts as, since it never waits for replies.
+const STREAM_CLIENTS: f64 = 256.0;
+/// Interval between rechecks of large slots. A slot that has shrunk but is still pinned could block a decision.
+const LARGE_SLOTS_MS: u64 = 2_000;
+/// Slots that each round of `shards-balance shuffle` pins.
+const SHUFFLED_PINS: usize = 2;
+
+const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
+
+/// Per-shard load balancing state.
+#[derive(Default)]
+pub struct Balancing {
+    /// This thread's scheduler statistics, opened by the first measurement. Not every kernel provides them.
+    schedstat: Option<Option<File>>,
+    last: Reading,
+    /// Whether the balancing task has started. This field and `info` are used only on the first shard.
+    is_started: bool,
+    pub info: BalanceInfo,
+}
+
+/// Cumulative counters since start-up.
+#[derive(Default)]
+struct Reading {
+    uptime: Duration,
+    ran: Duration,
+    waited: Duration,
+    parks: u64,
+    counters: Counters,
+}
+
+impl Shard {
+    /// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
+    /// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
+    fn is_load_representative(&self) -> bool {
+        let awaits_data = self.role() == (Role::Replica { link_up: false }) && self.key_count() == 0;
+        !self.data.snapshots.is_running() && !awaits_data
+    }
+
+    /// Returns this shard's load since the last call.
+    fn measure_load(&mut self, io: &ShardIo) -> LoadMetrics {
+        let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
+        let now = Reading {
+            uptime: self.shared.started.elapsed(),
+            ran: sys::thread_cpu_time().unwrap_or_default(),
+            waited: schedstat.as_ref().and_then(time_in_run_queue).unwrap_or_default(),
+            parks: io.counters.parks,
+            counters: self.metrics.stats.counters.clone(),
+        };
+        let (last, now) = (std::mem::replace(&mut self.balancing.last, now), &self.balancing.last);
+        let elapsed = (now.uptime - last.uptime).max(Duration::from_micros(1));
+        // CONFIG RESETSTAT resets the counters.
+        let per_second = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now) as f64 / elapsed.as_secs_f64();
+        let rate = |counter: fn(&Counters) -> u64| per_second(counter(&now.counters), counter(&last.counters));
+        let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);
+        let parks = per_second(now.parks, last.parks);
+        let missing = if busy > WARM { 1.0 - busy - parks * LONGEST_SLEEP } else { 0.0 };
+        let (clients, queued) = if busy > IDLE_CPU_SHARE { self.count_clients(elapsed) } else { (0.0, 0.0) };
+        LoadMetrics {
+            busy,
+            waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed).max(missing),
+            commands: (rate(|all| all.commands_processed) - rate(|all| all.nested_commands)).max(0.0),
+            executing: (rate(|all| all.command_nanos) - rate(|all| all.nested_nanos)).max(0.0) / 1e9,
+            reads: rate(|all| all.reads_processed),
+            hops: rate(|all| all.remote_commands_sent),
+            batches: rate(|all| all.batches_sent),
+            coordinated: rate(|all| all.coordinated_commands),
+            parks,
+            clients,
+            queued,
+        }
+    }
+
+    /// Returns the number of clients active during `within`, and the number waiting for a shard. Both are extrapolated
+    /// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
+    fn count_clients(&self, within: Duration) -> (f64, f64) {
+        let stride = 1 + self.shared.of(self.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
+        let since_ms = self.now_ms.saturating_sub(within.as_millis() as u64);
+        let (mut in_use, mut queued) = (0, 0);
+        for Connection { client, .. } in self.clients.sample(stride) {
+            let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]
+                .into_iter()
+                .any(|reason| client.paused_by.has(reason));
+            if (waits || !client.output.replies.is_empty()) && !client.paused_by.has(PauseReason::OUTPUT) {
+                queued += stride;
+            } else if client.traffic.active_ms >= since_ms {
+                in_use += stride;
+            }
+        }
+        ((in_use + queued) as f64, queued as f64)
+    }
+}
+
+fn time_in_run_queue(schedstat: &File) -> Option<Duration> {
+    let mut text = [0; 64];
+    let len = schedstat.read_at(&mut text, 0).ok()?;
+    str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+}
+
+struct Driver {
+    core: Rc<Core<Shard>>,
+    shared: Arc<Shared>,
+    balancer: Balancer,
+    gauge: CpuGauge,
+    /// Time of the last measurement, or `None` if something has changed since.
+    measured: Option<Instant>,
+    /// Whether a move required by the configuration stopped halfway.
+    is_unfinished: bool,
+    /// `shards-balance` in the last round.
+    mode: Balance,
+    /// Time of the last search for large slots.
+    large_slots_ms: u64,
+    /// Number of shards that have listeners. The others get no slots; opening their listeners is retried at
+    /// `listen_at_ms`.
+    listening: usize,
+    listen_at_ms: u64,
+}
+
+/// Starts the balancing task unless it is running. A node that has only ever had one shard does not run it.
+pub fn start(core: &Rc<Core<Shard>>) {
+    if !core.with(|shard, _| std::mem::replace(&mut shard.balancing.is_started, true)) {
+        core.tasks.spawn(follow_load(core.clone()));
+    }
+}
+
+/// Runs balancing rounds for the lifetime of the node.
+async fn follow_load(core: Rc<Core<Shard>>) {
+    let (shared, mode, listening) =
+        core.with(|shard, _| (shard.shared.clone(), shard.config.balance(), shard.shards()));
+    let mut driver = Driver {
+        core,
+        shared,
+        balancer: Balancer::default(),
+        gauge: CpuGauge::default(),
+        measured: None,
+        is_unfinished: false,
+        mode,
+        large_slots_ms: 0,
+        listening,
+        listen_at_ms: 0,
+    };
+    loop {
+        driver.core.tasks.sleep(if driver.is_unfinished { RETRY } else { ROUND }).await;
+        driver.round().await;
+    }
+}
+
+impl Driver {
+    async fn round(&mut self) {
+        let measured = self.measured.take();
+        if self.core.with(|shard, _| shard.data.is_loading() || shard.role() == Role::Restoring) {
+            return;
+        }
+        if self.core.with(|shard, _| shard.pending_shards.is_some()) {
+            return self.add_shards().await;
+        }
+        if self.listening < self.shards() && self.now_ms() >= self.listen_at_ms {
+            return self.complete_listeners().await;
+        }
+        let config = self.core.with(|shard, _| shard.config.clone());
+        let (allowed, active) = (config.active_shards(self.listening), self.shared.active_shards());
+        let is_turned_off =
+            std::mem::replace(&mut self.mode, config.balance()) != Balance::No && self.mode == Balance::No;
+        if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
+            let active = active.clamp(*allowed.start(), *allowed.end());
+            self.balancer = Balancer::default();
+            self.avoid_disturbed_shard();
+            if self.mode == Balance::Yes {
+                self.update_large_slots().await;
+            }
+            let slots = self.balancer.plan(active, self.shards());
+            let decision = Decision { active, slots, reason: "the configuration has changed".into() };
+            self.is_unfinished = !self.apply_decision(decision, Need::Required).await;
+            return;
+        }
+        match config.balance() {
+            Balance::No => self.move_connections(active, vec![0.0; active]).await,
+            Balance::Shuffle => self.shuffle().await,
+            Balance::Yes => {
+                if !self.balancer.large_slots().is_empty() && self.now_ms() >= self.large_slots_ms + LARGE_SLOTS_MS {
+                    self.update_large_slots().await;
+                }
+                let Some((sample, busy)) = self.sample(measured).await else { return };
+                let slots = self.core.with(|shard, _| shard.slots.clone());
+                if self.core.with(|shard, _| shard.is_load_representative())
+                    && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
+                {
+                    self.try_decision(decision).await;
+                    if self.shared.active_shards() != active {
+                        self.spread_connections().await;
+                    } else {
+                        self.move_connections(0, busy).await;
+                    }
+                    self.sample(None).await;
+                } else {
+                    self.move_connections(0, busy).await;
+                }
+            }
+        }
+    }
+
+    async fn add_shards(&mut self) {
+        let before = self.shards();
+        match add_shards(&self.core).await {
+            Ok(()) => {
+                self.balancer = Balancer::default();
+                info!("Shard count increased from {before} to {}", self.shards());
+            }
+            Err(error) => {
+                self.report(
+                    format!("{before} to more shards put off: {}", String::from_utf8_lossy(error.message())),
+                    false,
+                );
+                self.core.tasks.sleep(RETRY).await;
+            }
+        }
+    }
+
+    async fn complete_listeners(&mut self) {
+        match reconfigure::complete_listeners(&self.core).await {
+            Ok(()) => self.listening = self.shards(),
+            Err(error) => {
+                self.report(format!("{} to more shards put off: {error}", self.listening), false);
+                self.listen_at_ms = self.now_ms() + RETRY.as_millis() as u64;
+            }
+        }
+    }
+
+    fn shards(&self) -> usize {
+        self.core.with(|shard, _| shard.shards())
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.shared.started.elapsed().as_millis() as u64
+    }
+
+    /// Measures the active shards, and also returns each one's CPU share. If `since` is `None`, only starts a new
+    /// interval.
+    async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
+        let measure =
+            |id| ask(&self.core, id, |shard, io| (shard.measure_load(io), shard.take_heat(), shard.transfers()));
+        let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
+        let now = *self.measured.insert(Instant::now());
+        let (mut sample, mut busy) = (Sample { active: answers.len(), ..Sample::default() }, Vec::new());
+        for answer in answers {
+            let (load, heat, transfers) = answer.await?;
+            busy.push(load.busy);
+            sample.total.add(&load, 1.0);
+            sample.heat.extend(heat);
+            sample.transfers += transfers;
+        }
+        if self.core.with(|shard, _| shard.role()) == (Role::Replica { link_up: true }) {
+            sample.total.clients += STREAM_CLIENTS;
+        }
+        let elapsed = since.map(|since| now - since);
+        let processors = self.count_processors(&sample.total, elapsed);
+        Some((Sample { now_ms: self.now_ms(), elapsed_ms: elapsed?.as_millis() as u64, processors, ..sample }, busy))
+    }
+
+    /// Estimates the available CPUs, but only while the node is busy enough for the answer to matter.
+    fn count_processors(&mut self, total: &LoadMetrics, elapsed: Option<Duration>) -> Option<f64> {
+        let is_warm = total.busy + total.waited >= WARM;
+        match elapsed {
+            Some(elapsed) if is_warm => self.gauge.used += total.busy * elapsed.as_secs_f64(),
+            _ => self.gauge = CpuGauge::default(),
+        }
+        if is_warm && (!self.balancer.is_settled() || self.gauge.age_ms().is_none_or(|age_ms| age_ms >= GAUGE_MS)) {
+            self.gauge.read(&self.shared.processors);
+        }
+        self.gauge.available
+    }
+
+    /// Attempts the balancer's decision and reports the result back to it.
+    async fn try_decision(&mut self, mut decision: Decision) {
+        let is_outdated = self.update_large_slots().await;
+        let needed = self.balancer.large_slots().iter().map(|(_, core)| core + 1).max().unwrap_or(0);
+        if decision.active < needed && needed >= self.shared.active_shards() {
+            self.record(decision, &Err(LARGE_SLOT));
+            return self.balancer.refused();
+        }
+        if is_outdated || decision.active < needed {
+            decision.active = decision.active.max(needed);
+            decision.slots = self.balancer.plan(decision.active, self.shards());
+        }
+        if decision.active == self.shared.active_shards() && self.core.with(|shard, _| shard.slots == decision.slots) {
+            return self.balancer.refused();
+        }
+        let has_moved = self.apply_decision(decision, Need::Optional).await;
+        self.balancer.moved(self.now_ms(), has_moved);
+    }
+
+    /// Refreshes the list of large slots. Returns whether it changed.
+    async fn update_large_slots(&mut self) -> bool {
+        let large = find_large_slots(&self.core).await;
+        let has_changed = large != self.balancer.large_slots();
+        self.balancer.set_large_slots(large);
+        self.large_slots_ms = self.now_ms();
+        has_changed
+    }
+
+    /// Moves slots as decided. Returns whether all of them moved.
+    async fn apply_decision(&self, decision: Decision, need: Need) -> bool {
+        let outcome = move_slots(&self.core, &decision.slots, need).await;
+        self.record(decision, &outcome);
+        outcome.is_ok()
+    }
+
+    /// Updates the active shard count, INFO and the log.
+    fn record(&self, Decision { active, reason, .. }: Decision, outcome: &Outcome) {
+        let before = self.shared.active_shards();
+        let text = match outcome {
+            Ok(()) => format!("{before} to {active} active shards: {reason}"),
+            Err(error) => {
+                format!("{before} to {active} active shards put off: {}", String::from_utf8_lossy(error.message()))
+            }
+        };
+        let with_slots = self.core.with(|shard, _| shard.slots.shards_in_use());
+        self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
+        self.report(text, outcome.is_ok());
+    }
+
+    /// Records an outcome for INFO and the log. A repeated postponement is logged only once.
+    fn report(&self, text: String, is_done: bool) {
+        self.core.with(|shard, _| {
+            let info = &mut shard.balancing.info;
+            *if is_done { &mut info.changes } else { &mut info.postponed } += 1;
+            if is_done || text != info.last {
+                info!("Rebalancing from {text}");
+            }
+            info.last = text;
+        });
+    }
+
+    /// Evens out connection counts, so that the next sample reflects the new number of shards.
+    async fn spread_connections(&self) {
+        for _ in 0..SPREAD_STEPS {
+            self.move_connections(0, vec![0.0; self.shared.active_shards()]).await;
+            self.core.tasks.sleep(SPREAD_PAUSE).await;
+        }
+    }
+
+    /// Steers new connections away from the shard that isolates a disturbing slot. Returns that shard.
+    fn avoid_disturbed_shard(&self) -> Option<usize> {
+        let slots = self.core.with(|shard, _| shard.slots.clone());
+        let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
+        let avoided = isolated.map(|slot| slots.shard_of(slot));
+        self.shared.avoided.store(avoided.unwrap_or(usize::MAX), Ordering::Relaxed);
+        avoided
+    }
+
+    /// Lets the shards from index `first` upward hand off connections. An avoided shard counts as saturated.
+    async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
+        if let Some(busy) = self.avoid_disturbed_shard().and_then(|core| busy.get_mut(core)) {
+            *busy = 1.0;
+        }
+        let busy: Arc<[f64]> = busy.into();
+        let has_clients = |id: &usize| self.shared.of(*id).clients.load(Ordering::Relaxed) > 0;
+        let request = |id| {
+            let busy = busy.clone();
+            ask(&self.core, id, move |shard, io| shard.balance_connections(io, &busy))
+        };
+        for answer_pending in (first..self.shards()).filter(has_clients).map(request).collect::<Vec<_>>() {
+            answer_pending.await;
+        }
+    }
+
+    async fn shuffle(&self) {
+        self.avoid_disturbed_shard();
+        let active = self.shared.active_shards();
+        let any_shard = || random_u64() as usize % active;
+        let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_shard()));
+        let slots = SlotMap::even_over(1 + any_shard(), self.shards()).with_pins(pins);
+        self.apply_decision(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
+        on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
+    }
+}

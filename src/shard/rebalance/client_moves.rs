@@ -1,0 +1,320 @@
+//! Moves live connections between shards. [`placement`] chooses the connections and their destinations.
+//!
+//! A move pauses the client between two commands and stops its receive. Once every reply is sent, the socket, the
+//! session and the unparsed input travel in one message. A move is cancelled when it has stalled for
+//! [`MOVE_STALL_TIMEOUT`], or after [`MOVE_TIMEOUT`] in total.
+//!
+//! Invariants
+//! - Nothing refers to a departing client by shard and socket. Clients with such state stay ([`may_move`]).
+//! - No client is in transit while a [`hold_moves`] guard exists. A query to all shards thus sees each client exactly
+//!   once, and users do not change during a move.
+//! - `maxclients` counts a client throughout its move.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use crate::base::random::random_u64;
+use crate::runtime::{Core, Detached, ExecutorId, SocketId};
+use crate::session::client::{Identity, Client, Connection, Input, HeldBackOn, PauseReason, Traffic};
+use crate::session::placement::{self, Candidate, ShardLoad, Placement};
+use crate::session::{Routing, Session};
+use crate::shard::limits::{MOVE_STALL_TIMEOUT, MOVE_COOLDOWN_MS, MOVE_TIMEOUT, TRANSIT_POLL, CLIENTS_WEIGHED_PER_ROUND};
+use crate::shard::{Message, Shard, ShardIo};
+use crate::slots::SlotMap;
+
+/// Upper estimate of the per-request overhead, mostly in the kernel. Loads are scaled down to the shard's measured
+/// time.
+const REQUEST_OVERHEAD_US: f64 = 20.0;
+
+/// Per-shard state of connection moves.
+#[derive(Default)]
+pub struct Moves {
+    /// One for each client with [`PauseReason::MOVING`].
+    departures: Vec<Departure>,
+    /// The slot map of the last round. Affinities recorded before `slots_since_ms` are invalid.
+    slots: Option<SlotMap>,
+    slots_since_ms: u64,
+}
+
+impl Moves {
+    #[inline]
+    pub fn has_pending(&self) -> bool {
+        !self.departures.is_empty()
+    }
+}
+
+struct Departure {
+    socket: SocketId,
+    to: ExecutorId,
+    began: Instant,
+    /// When the node ran out of work for the client. Before that, the client would have waited even without the move.
+    stalled_since: Option<Instant>,
+}
+
+/// A client in transit between two shards.
+pub struct MovedClient {
+    connection: Detached,
+    input: Input,
+    id: u64,
+    about: Identity,
+    session: Session<String>,
+    traffic: Traffic,
+    routing: Routing,
+    placement: Placement,
+    wrote: bool,
+    reply_needs_fsync: bool,
+    _in_transit: CountGuard,
+}
+
+/// Mutual exclusion between moves and queries over all clients. Each side increments its own count before it reads the
+/// other's.
+#[derive(Default)]
+pub struct Transit {
+    clients: Arc<AtomicUsize>,
+    holds: Arc<AtomicUsize>,
+}
+
+impl Transit {
+    fn enter(&self) -> Option<CountGuard> {
+        let is_open = || self.holds.load(Ordering::SeqCst) == 0;
+        is_open().then(|| CountGuard::new(&self.clients)).filter(|_| is_open())
+    }
+}
+
+/// Adds one to a count until it is dropped.
+pub struct CountGuard(Arc<AtomicUsize>);
+
+impl CountGuard {
+    fn new(count: &Arc<AtomicUsize>) -> CountGuard {
+        count.fetch_add(1, Ordering::SeqCst);
+        CountGuard(count.clone())
+    }
+}
+
+impl Drop for CountGuard {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Waits for clients in transit to arrive, and blocks new moves until the guard is dropped.
+pub async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
+    let shared = core.with(|shard, _| shard.shared.clone());
+    let hold = CountGuard::new(&shared.transit.holds);
+    while shared.transit.clients.load(Ordering::SeqCst) > 0 {
+        core.tasks.sleep(TRANSIT_POLL).await;
+    }
+    hold
+}
+
+impl Shard {
+    /// Runs one round of connection placement. `busy` holds the load of each active shard.
+    pub fn balance_connections(&mut self, io: &mut ShardIo, busy: &[f64]) {
+        if self.moves.slots.as_ref() != Some(&self.slots) {
+            (self.moves.slots, self.moves.slots_since_ms) = (Some(self.slots.clone()), self.now_ms);
+        }
+        if self.id == 0 && busy.len() == 1 {
+            return;
+        }
+        let counts = (0..busy.len()).map(|shard| self.shared.of(shard).clients.load(Ordering::Relaxed));
+        let shard_states: Vec<_> =
+            busy.iter().zip(counts).map(|(&busy, connections)| ShardLoad { busy, connections }).collect();
+        let candidates = self.weigh_clients(io, shard_states.get(self.id));
+        for (socket, to) in placement::plan(self.id, &shard_states, candidates) {
+            self.begin_move(io, socket, to);
+        }
+    }
+
+    /// Sends every movable client to another active shard, chosen at random. For tests.
+    pub fn shuffle_connections(&mut self, io: &mut ShardIo) {
+        let others: Vec<_> = (0..self.shared.active_shards()).filter(|core| *core != self.id).collect();
+        if others.is_empty() {
+            return;
+        }
+        let movable = self.clients.iter().filter(|connection| may_begin(io, connection, self.now_ms));
+        for socket in movable.map(|connection| connection.client.socket).collect::<Vec<_>>() {
+            self.begin_move(io, socket, others[random_u64() as usize % others.len()]);
+        }
+    }
+
+    /// Estimates the load of the next [`CLIENTS_WEIGHED_PER_ROUND`] clients, and returns those that can move.
+    fn weigh_clients(&mut self, io: &mut ShardIo, own: Option<&ShardLoad>) -> Vec<Candidate<SocketId>> {
+        let now_ms = self.now_ms;
+        let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
+        for connection in self.clients.next_to_weigh(CLIENTS_WEIGHED_PER_ROUND) {
+            let client = &mut connection.client;
+            if client.placement.weighed_ms < self.moves.slots_since_ms {
+                client.placement.affinity.take();
+            }
+            let candidate = Candidate {
+                id: client.socket,
+                load: take_load(client, now_ms),
+                home: client.placement.affinity.get().home(),
+                is_settled: now_ms.abs_diff(client.placement.moved_ms) >= MOVE_COOLDOWN_MS,
+            };
+            weighed += 1;
+            total += candidate.load;
+            if may_begin(io, connection, now_ms) {
+                candidates.push(candidate);
+            }
+        }
+        let measured = own.map_or(total, |own| own.busy * weighed as f64 / own.connections.max(weighed).max(1) as f64);
+        if total > measured {
+            candidates.iter_mut().for_each(|candidate| candidate.load *= measured / total);
+        }
+        candidates
+    }
+
+    fn begin_move(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId) {
+        let Some(Connection { client, .. }) = self.clients.get_mut(socket) else { return };
+        client.paused_by.add(PauseReason::MOVING);
+        self.fairness.dequeue(client);
+        client.placement.moved_ms = self.now_ms;
+        self.moves.departures.push(Departure { socket, to, began: Instant::now(), stalled_since: None });
+        io.stop_receiving(socket);
+        io.await_sent(socket);
+        io.tick_again();
+    }
+
+    /// Completes or cancels pending moves. Runs last in a tick, so that a client's messages are posted before the
+    /// client itself.
+    #[cold]
+    pub(in crate::shard) fn advance_moves(&mut self, io: &mut ShardIo) {
+        let now = Instant::now();
+        let mut departures = std::mem::take(&mut self.moves.departures);
+        departures.retain_mut(|Departure { socket, to, began, stalled_since }| {
+            let Some(connection) = self.clients.get_mut(*socket) else { return false };
+            let is_possible = may_move(connection) && !self.stop;
+            if is_possible
+                && is_drained(io, &connection.client)
+                && let Some(in_transit) = self.shared.transit.enter()
+            {
+                self.depart(io, *socket, *to, in_transit);
+                return false;
+            }
+            *stalled_since = if waits_for_node(io, connection) { None } else { stalled_since.or(Some(now)) };
+            let is_overdue =
+                now - *began >= MOVE_TIMEOUT || stalled_since.is_some_and(|since| now - since >= MOVE_STALL_TIMEOUT);
+            if is_possible && !is_overdue {
+                io.poll_soon();
+                return true;
+            }
+            connection.client.paused_by.remove(PauseReason::MOVING);
+            // Schedule the client even if it is paused for another reason: its receive must restart.
+            self.clients.schedule(*socket);
+            self.metrics.stats.counters.connection_moves_cancelled += 1;
+            false
+        });
+        self.moves.departures = departures;
+    }
+
+    fn depart(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId, in_transit: CountGuard) {
+        let Some(detached) = io.detach(socket) else { return self.close(io, socket) };
+        let Some(connection) = self.clients.remove(socket) else { return };
+        // Every field is named, so that adding one causes a compile error here.
+        let Client {
+            id,
+            identity: about,
+            session,
+            traffic,
+            routing,
+            placement,
+            wrote,
+            output,
+            socket: _,
+            block: _,
+            paused_by: _,
+            blocked: _,
+            monitor: _,
+            subscribed: _,
+            tracking: _,
+            tracks: _,
+            disconnected: _,
+            replica_handover: _,
+        } = connection.client;
+        let moved = MovedClient {
+            connection: detached,
+            input: connection.input,
+            id,
+            about,
+            session: session.detach(),
+            traffic,
+            routing,
+            placement,
+            wrote,
+            reply_needs_fsync: output.reply_needs_fsync,
+            _in_transit: in_transit,
+        };
+        self.shared.move_client(self.id, to);
+        io.post(to, Message::MovedClient(Box::new(moved)));
+    }
+
+    pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
+        let MovedClient { id, about, traffic, routing, placement, wrote, .. } = moved;
+        // If the client's user was deleted, close the connection.
+        let Some(session) = moved.session.attach(&self.access.users) else { return self.shared.remove_client(self.id) };
+        let socket = io.attach(moved.connection);
+        let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.now_ms);
+        let mut client = Client { identity: about, traffic, routing, placement, wrote, ..fresh };
+        client.output.reply_needs_fsync = moved.reply_needs_fsync;
+        self.clients.insert(Box::new(Connection { input: moved.input, client }));
+        self.metrics.stats.counters.connections_moved_in += 1;
+        self.resume_input(io, socket);
+    }
+}
+
+/// Returns the share of a shard's time that a client has used since the last call.
+fn take_load(client: &mut Client, now_ms: u64) -> f64 {
+    let placement = &mut client.placement;
+    let since_ms = std::mem::replace(&mut placement.weighed_ms, now_ms).max(client.identity.connected_ms);
+    let before = std::mem::replace(&mut placement.weighed_commands, client.traffic.commands);
+    let overhead_us = client.traffic.commands.saturating_sub(before) as f64 * REQUEST_OVERHEAD_US;
+    (f64::from(placement.sampled_us.take()) + overhead_us) / (now_ms.saturating_sub(since_ms).max(1) as f64 * 1000.0)
+}
+
+fn may_begin(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
+    let client = &connection.client;
+    let reads_slowly = client.output.sending_bytes > 0
+        && client.paused_by.has(PauseReason::OUTPUT)
+        && u128::from(now_ms.saturating_sub(client.output.sent_ms)) > MOVE_STALL_TIMEOUT.as_millis();
+    may_move(connection)
+        && !client.paused_by.has(PauseReason::MOVING)
+        && !reads_slowly
+        && !io.is_handshaking(client.socket)
+}
+
+/// Returns whether nothing ties a client to its shard, apart from commands and replies in flight.
+fn may_move(Connection { input, client }: &Connection) -> bool {
+    let is_in_transaction =
+        client.session.modes.any() || client.block.running.is_some() || !client.block.watched.is_empty();
+    let is_pushed_to = client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_invalidations;
+    let waits = client.blocked.is_some() || client.paused_by.has(PauseReason::PAUSE);
+    let ends = input.ended
+        || client.disconnected
+        || client.replica_handover.is_some()
+        || client.output.overflowed
+        || client.paused_by.has(PauseReason::ENDING);
+    !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
+}
+
+/// Returns whether a client's commands are still running, or its completions may be queued after those of other
+/// clients.
+fn waits_for_node(io: &mut ShardIo, Connection { input, client }: &mut Connection) -> bool {
+    // Only the receive of a large value is not cancelled, and so depends on the peer.
+    let is_cancelling = io.is_receiving(client.socket) && input.parser.large().is_none();
+    is_cancelling
+        || !client.output.replies.is_empty()
+        || client.paused_by.has(PauseReason::WORKING)
+        || !(io.can_detach(client.socket) || io.has_delivered_all_events())
+}
+
+/// Returns whether a client has nothing in flight, between shards or in the kernel.
+fn is_drained(io: &mut ShardIo, client: &Client) -> bool {
+    client.paused_by == PauseReason::MOVING
+        && client.output.replies.is_empty()
+        && client.output.held_back == HeldBackOn::Nowhere
+        && client.output_bytes() == 0
+        && io.can_detach(client.socket)
+}

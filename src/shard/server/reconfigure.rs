@@ -1,0 +1,294 @@
+//! Configuration changes (CONFIG SET, CONFIG REWRITE, TLS certificate reloads), applied one at a time on the first
+//! shard in arrival order.
+//!
+//! Invariants
+//! - All executors have the same configuration whenever no change is in progress.
+//! - A change starts from the result of the previous one, and completes when every executor has applied it.
+//! - A failed change has no effect.
+//!
+//! A change never waits for a key, so a task that holds keys may wait for a change. `Shard::set_config` applies a
+//! change to one shard.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread;
+
+use tracing::{info, warn};
+
+use crate::shard::control::Control;
+use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
+use crate::shard::rebalance::add_shards;
+use crate::shard::rebalance::add_shards::PendingShards;
+use crate::shard::limits::THREAD_POLL;
+use crate::shard::listeners;
+use crate::shard::listeners::{Listeners, NewListeners};
+use crate::shard::{Shard, ShardIo};
+use crate::shard::rebalance::balancing;
+use crate::acl;
+use crate::base::memory;
+use crate::config::table::{self, Feature};
+use crate::config::{self, Config, Origin, PrimaryAddress};
+use crate::net::tls;
+use crate::observe::logging;
+use crate::runtime::task::{Receiver, Sender, Tasks};
+use crate::runtime::{Core, file_limit};
+
+const SHUTTING_DOWN_REPLY: &str = "ERR server is shutting down";
+
+/// A FIFO lock that serialises configuration changes. Each waiter is a client command or a role change, so their number
+/// is bounded.
+#[derive(Default)]
+pub struct ConfigLock {
+    taken: bool,
+    waiting: VecDeque<Sender<()>>,
+    /// When the TLS files were last checked for changes; `u64::MAX` during a check.
+    tls_checked_ms: u64,
+}
+
+impl ConfigLock {
+    /// Acquires the lock, or returns a receiver that resolves once the caller holds it.
+    fn take(&mut self, tasks: &Tasks) -> Option<Receiver<()>> {
+        if !std::mem::replace(&mut self.taken, true) {
+            return None;
+        }
+        let (sender, receiver) = tasks.oneshot();
+        self.waiting.push_back(sender);
+        Some(receiver)
+    }
+
+    fn release(&mut self) {
+        match self.waiting.pop_front() {
+            Some(next) => next.send(()),
+            None => self.taken = false,
+        }
+    }
+}
+
+/// Runs `work` on the first shard under the configuration lock. Returns `None` only if the process exits first.
+pub(in crate::shard) async fn with_config_lock<R, W>(
+    core: &Rc<Core<Shard>>,
+    work: impl FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
+) -> Option<R>
+where
+    R: Send + 'static,
+    W: Future<Output = R> + 'static,
+{
+    let task = move |core: Rc<Core<Shard>>| async move {
+        if let Some(turn) = core.with(|shard, _| shard.config_lock.take(&core.tasks)) {
+            turn.await;
+        }
+        let result = work(core.clone()).await;
+        core.with(|shard, _| shard.config_lock.release());
+        result
+    };
+    ask_task(core, 0, task).await
+}
+
+/// Runs CONFIG SET, applying all pairs or none. On failure, returns the error reply.
+pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
+    let set = with_config_lock(core, move |core| async move {
+        let current = core.with(|shard, _| shard.config.clone());
+        let (mut new, changed) = config::set(&current, &pairs, origin)?;
+        let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
+        if is_changed("maxclients") {
+            let shards = core.with(|shard, _| shard.pending_shards.as_ref().map_or(shard.shards(), PendingShards::shards));
+            file_limit::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
+        }
+        // Reload even if the value is unchanged: the files may have been replaced.
+        let mut named = pairs.iter().filter_map(|(name, _)| table::find(&String::from_utf8_lossy(name)));
+        if let Some(directive) = named.find(|directive| directive.feature == Feature::Tls) {
+            new.tls = load_tls(&core, Arc::new(new.clone())).await.map_err(|reason| {
+                warn!("Failed to configure TLS. {reason}");
+                failure(directive.name, "Unable to update TLS configuration. Check server logs.")
+            })?;
+        }
+        let listeners = match () {
+            () if is_changed("tls-port") => {
+                Some(open(&core, &new, "tls-port", "Unable to listen on this port. Check server logs.").await?)
+            }
+            () if is_changed("port") => {
+                Some(open(&core, &new, "port", "Unable to listen on this port. Check server logs.").await?)
+            }
+            () if is_changed("bind") => {
+                Some(open(&core, &new, "bind", "Failed to bind to specified addresses.").await?)
+            }
+            () => None,
+        };
+        if let Some(name) = ["appendonly", "dir"].into_iter().find(|name| new.appendonly && is_changed(name)) {
+            let may_log = ask_control(&core, |answer| Control::MayLog { dir: new.dir.clone(), answer });
+            may_log.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned())).map_err(|error| {
+                warn!("Unable to turn on AOF: {error}");
+                failure(name, "Unable to turn on AOF. Check server logs.")
+            })?;
+        }
+        // Done late, because the new shards' memory may cause evictions.
+        let newcomers = match is_changed("shards") {
+            true => add_shards::start(&core, &new).await.map_err(|reason| failure("shards", &reason))?,
+            false => None,
+        };
+        // Change directory even if the value is unchanged: the directory may have been replaced.
+        if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"dir")) {
+            std::env::set_current_dir(&new.dir).map_err(|error| failure("dir", &error.to_string()))?;
+        }
+        // Nothing fails from here on.
+        if newcomers.is_some() {
+            balancing::start(&core);
+        }
+        if is_changed("shards") {
+            core.with(|shard, _| shard.pending_shards = newcomers);
+        }
+        if is_changed("loglevel") {
+            logging::set_level(new.loglevel);
+        }
+        if is_changed("maxmemory") {
+            warn_of_lower_limit(&new);
+        }
+        broadcast_config(&core, new).await;
+        if let Some(listeners) = listeners {
+            replace_listeners(&core, listeners).await;
+        }
+        Ok(())
+    });
+    set.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
+}
+
+/// Opens the configured listeners for newly added shards. The error text is meant for the operator.
+pub(in crate::shard) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Result<(), String> {
+    let completed = with_config_lock(core, |core| async move {
+        let config = core.with(|shard, _| shard.config.clone());
+        let held = on_all(&core, |_, io| listeners::held(io)).await;
+        replace_listeners(&core, listeners::reopen(&config, &held)?).await;
+        Ok(())
+    });
+    completed.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
+}
+
+/// Records the node's primary in the configuration.
+pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>) {
+    let noted = with_config_lock(core, move |core| async move {
+        let mut new = core.with(|shard, _| Config::clone(&shard.config));
+        new.replicaof = primary;
+        broadcast_config(&core, new).await;
+    });
+    // `None` means that the process is exiting.
+    let _ = noted.await;
+}
+
+/// Runs CONFIG REWRITE. On failure, returns the error reply.
+pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
+    let written = with_config_lock(core, |core| async move {
+        let current = core.with(|shard, _| with_users(shard));
+        config::rewrite(&current)
+    });
+    written.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
+}
+
+/// Returns the configuration to write to the file, including the current ACL users.
+pub(in crate::shard) fn with_users(shard: &Shard) -> Config {
+    let mut config = Config::clone(&shard.config);
+    config.rewritten_users = Some(acl::file::directives(&shard.access.users, &config));
+    // In a cluster, the node table records the primary.
+    config.replicaof.take_if(|_| config.cluster_enabled);
+    config
+}
+
+impl Shard {
+    /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
+    pub(in crate::shard) fn check_tls_files(&mut self) {
+        let interval_ms = u64::from(self.config.tls_auto_reload_interval) * 1000;
+        let is_due = interval_ms > 0 && self.now_ms.saturating_sub(self.config_lock.tls_checked_ms) >= interval_ms;
+        if is_due
+            && self.id == 0
+            && self.config.tls.is_some()
+            && let Some((core, tasks)) = self.executor()
+        {
+            self.config_lock.tls_checked_ms = u64::MAX;
+            tasks.spawn(async move {
+                reload_tls(&core).await;
+                core.with(|shard, _| shard.config_lock.tls_checked_ms = shard.now_ms);
+            });
+        }
+    }
+}
+
+/// Reloads certificates and keys if they have changed. They are read outside the configuration lock, so that a slow
+/// disk cannot delay a failover.
+async fn reload_tls(core: &Rc<Core<Shard>>) {
+    let before = core.with(|shard, _| shard.config.clone());
+    let loaded = match load_tls(core, before.clone()).await {
+        Ok(loaded) => loaded,
+        Err(reason) => return warn!("The TLS certificates in use are kept. {reason}"),
+    };
+    if loaded.as_ref().zip(before.tls.as_ref()).is_none_or(|(new, old)| new.has_same_files(old)) {
+        return;
+    }
+    let taken = with_config_lock(core, move |core| async move {
+        let mut new = core.with(|shard, _| Config::clone(&shard.config));
+        // Otherwise CONFIG SET has loaded them in the meantime.
+        if new.tls == before.tls {
+            new.tls = loaded;
+            broadcast_config(&core, new).await;
+            info!("TLS certificates reloaded.");
+        }
+    });
+    // `None` means that the process is exiting.
+    let _ = taken.await;
+}
+
+/// Runs [`Config::load_tls`] on a separate thread, because reading files and decrypting keys can be slow.
+async fn load_tls(core: &Core<Shard>, config: Arc<Config>) -> Result<Option<tls::Context>, String> {
+    let loading = thread::Builder::new().name("tls-load".into()).spawn(move || config.load_tls());
+    let loading = loading.map_err(|error| format!("Failed to start a thread: {error}"))?;
+    while !loading.is_finished() {
+        core.tasks.sleep(THREAD_POLL).await;
+    }
+    loading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn failure(argument: &str, reason: &str) -> String {
+    format!("ERR CONFIG SET failed (possibly related to argument '{argument}') - {reason}")
+}
+
+fn warn_of_lower_limit(new: &Config) {
+    let used = memory::used_bytes();
+    if new.maxmemory > 0 && used as u64 > new.maxmemory {
+        warn!(
+            "The new maxmemory value set via CONFIG SET ({}) is smaller than the current memory usage ({used}). \
+             This will result in key eviction and/or the inability to accept new write commands depending on the maxmemory-policy.",
+            new.maxmemory
+        );
+    }
+}
+
+/// Sends a configuration to every executor and waits until all have applied it.
+pub(in crate::shard) async fn broadcast_config(core: &Rc<Core<Shard>>, new: Config) {
+    let config = Arc::new(new);
+    let for_control = config.clone();
+    let taken = ask_control(core, |answer| Control::Configure { config: for_control, answer });
+    on_all(core, move |shard, _| shard.set_config(config.clone())).await;
+    taken.await;
+}
+
+/// Opens the listeners that `new` adds. Clients see no change until [`replace_listeners`].
+async fn open(core: &Rc<Core<Shard>>, new: &Config, argument: &str, reason: &str) -> Result<NewListeners, String> {
+    let held = on_all(core, |_, io| listeners::held(io)).await;
+    listeners::reopen(new, &held).map_err(|error| {
+        warn!("{error}");
+        failure(argument, reason)
+    })
+}
+
+/// Makes each shard accept on its new listeners and close the unwanted ones. Existing connections stay open.
+async fn replace_listeners(core: &Rc<Core<Shard>>, new: NewListeners) {
+    let NewListeners { opened, wanted } = new;
+    let wanted = Arc::new(wanted);
+    let take = |own: Listeners, wanted: Arc<Vec<_>>| {
+        move |_: &mut Shard, io: &mut ShardIo| listeners::replace_listeners(io, own, &wanted)
+    };
+    let taken: Vec<_> =
+        opened.into_iter().enumerate().map(|(shard, own)| ask(core, shard, take(own, wanted.clone()))).collect();
+    for taken in taken {
+        taken.await;
+    }
+}

@@ -1,0 +1,325 @@
+//! HyperLogLog: an estimate of the number of distinct elements, stored in a string value in Redis's byte format.
+//!
+//! After the same additions and merges, the bytes and the estimate equal those of Redis 7.0, so DUMP, GET and
+//! replication are compatible. The only difference is that more kinds of corruption are detected (runs beyond the last
+//! register, an opcode without its second byte).
+//!
+//! A value is a 16-byte header followed by the registers:
+//!
+//! | bytes | header |
+//! |---|---|
+//! | 0 .. 4 | `HYLL` |
+//! | 4 | 0 dense, 1 sparse |
+//! | 5 .. 8 | zeros |
+//! | 8 .. 16 | the cached estimate, little endian; the highest bit marks it as stale |
+//!
+//! Invariants
+//! - The functions accept any bytes. Invalid data that a client wrote with SET yields an [`Error`], never a panic.
+//! - A function that fails leaves a valid value valid.
+//!
+//! The hash is MurmurHash64A. The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
+//! sketches", arXiv:1702.01284. [`sparse`] describes the sparse opcodes.
+
+mod dense;
+mod estimate;
+mod sparse;
+
+pub use sparse::decode;
+
+use dense::DENSE_BYTES;
+
+/// Number of hash bits that select an element's register.
+const INDEX_BITS: u32 = 14;
+/// Number of registers.
+pub const REGISTERS: usize = 1 << INDEX_BITS;
+/// Number of hash bits searched for the first set bit.
+const PATTERN_BITS: u32 = 64 - INDEX_BITS;
+/// Number of distinct values of a 6-bit register.
+const REGISTER_VALUES: usize = 64;
+
+const MAGIC: &[u8; 4] = b"HYLL";
+const ENCODING_AT: usize = 4;
+const DENSE: u8 = 0;
+const SPARSE: u8 = 1;
+const CACHE_AT: usize = 8;
+const HEADER_BYTES: usize = 16;
+/// The flag in the last header byte that marks the cached estimate as stale.
+const STALE: u8 = 0x80;
+
+/// Redis's seed for hashing elements.
+const SEED: u64 = 0xadc8_3b19;
+
+/// Unpacked registers, one byte each.
+pub type Registers = [u8; REGISTERS];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    Dense,
+    Sparse,
+}
+
+impl Encoding {
+    /// Returns the name that PFDEBUG ENCODING reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Dense => "dense",
+            Self::Sparse => "sparse",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// The string is not a HyperLogLog. Redis replies with `WRONGTYPE`.
+    NotHyperLogLog,
+    /// The header is valid but the registers are not. Redis replies with `INVALIDOBJ`.
+    Corrupted,
+}
+
+impl Error {
+    /// Returns the error text that Redis sends.
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::NotHyperLogLog => "WRONGTYPE Key is not a valid HyperLogLog string value.",
+            Self::Corrupted => "INVALIDOBJ Corrupted HLL object detected",
+        }
+    }
+}
+
+/// Creates an empty sparse sketch with a valid cached estimate of 0.
+pub fn create() -> Vec<u8> {
+    let mut value = vec![0; HEADER_BYTES];
+    value[..MAGIC.len()].copy_from_slice(MAGIC);
+    value[ENCODING_AT] = SPARSE;
+    sparse::push_empty(&mut value);
+    value
+}
+
+/// Validates the header and returns the encoding. Sparse registers are validated by the functions that read them.
+pub fn validate(value: &[u8]) -> Result<Encoding, Error> {
+    if value.len() < HEADER_BYTES || !value.starts_with(MAGIC) {
+        return Err(Error::NotHyperLogLog);
+    }
+    match value[ENCODING_AT] {
+        DENSE if value.len() == DENSE_BYTES => Ok(Encoding::Dense),
+        SPARSE => Ok(Encoding::Sparse),
+        _ => Err(Error::NotHyperLogLog),
+    }
+}
+
+/// Adds an element, and returns whether a register changed. The value becomes dense if the sparse encoding, including
+/// the header, would exceed `sparse_max_bytes` (`hll-sparse-max-bytes`).
+///
+/// The caller must call [`invalidate_cache`] once after a command's elements, even if it created the value without any.
+pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Error> {
+    let hit = RegisterUpdate::of(element);
+    match validate(value)? {
+        Encoding::Dense => Ok(dense::raise(&mut value[HEADER_BYTES..], hit)),
+        Encoding::Sparse => sparse::raise(value, hit, sparse_max_bytes, &mut sparse::SearchHint::default()),
+    }
+}
+
+/// Adds an element to a dense value in place, and returns whether a register changed. Returns `None` if the value is
+/// not dense.
+pub fn add_in_place(value: &mut [u8], element: &[u8]) -> Option<bool> {
+    let dense = validate(value) == Ok(Encoding::Dense);
+    dense.then(|| dense::raise(&mut value[HEADER_BYTES..], RegisterUpdate::of(element)))
+}
+
+/// Returns whether [`add`] would change a register, so that the caller copies a value only if it will be written.
+pub fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
+    let hit = RegisterUpdate::of(element);
+    let register = match validate(value)? {
+        Encoding::Dense => dense::get(&value[HEADER_BYTES..], hit.index),
+        Encoding::Sparse => sparse::get(value, hit.index)?,
+    };
+    Ok(register < hit.pattern)
+}
+
+/// Returns the cached estimate, or `None` if it is stale. The value must pass [`validate`].
+pub fn cached_count(value: &[u8]) -> Option<u64> {
+    let (cache, _) = value.get(CACHE_AT..)?.split_first_chunk::<8>()?;
+    (cache[7] & STALE == 0).then_some(u64::from_le_bytes(*cache))
+}
+
+/// Caches an estimate in the value. As in Redis, an estimate of 2^63 or more sets the stale bit.
+pub fn set_cached_count(value: &mut [u8], count: u64) {
+    debug_assert!(validate(value).is_ok());
+    value[CACHE_AT..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
+}
+
+/// Marks the cached estimate as stale.
+pub fn invalidate_cache(value: &mut [u8]) {
+    debug_assert!(validate(value).is_ok());
+    value[HEADER_BYTES - 1] |= STALE;
+}
+
+/// Computes the estimate from the registers, ignoring the cache. Redis replies with it as an `i64`.
+pub fn count(value: &[u8]) -> Result<u64, Error> {
+    let histogram = match validate(value)? {
+        Encoding::Dense => dense::histogram(&value[HEADER_BYTES..]),
+        Encoding::Sparse => sparse::histogram(value)?,
+    };
+    Ok(estimate::cardinality(&histogram))
+}
+
+/// Converts the value to the dense encoding, keeping the cached estimate. Returns whether it was sparse.
+pub fn promote(value: &mut Vec<u8>) -> Result<bool, Error> {
+    match validate(value)? {
+        Encoding::Dense => Ok(false),
+        Encoding::Sparse => {
+            let mut registers = [0; REGISTERS];
+            sparse::merge(value, &mut registers)?;
+            make_dense(value, &registers);
+            Ok(true)
+        }
+    }
+}
+
+/// Overwrites the value's registers, in the dense encoding.
+fn make_dense(value: &mut Vec<u8>, registers: &Registers) {
+    value.resize(DENSE_BYTES, 0);
+    value[ENCODING_AT] = DENSE;
+    dense::pack(registers, &mut value[HEADER_BYTES..]);
+}
+
+/// The union of several sketches: the maximum of each register.
+#[derive(Clone, Debug)]
+pub struct Union {
+    registers: Box<Registers>,
+    /// Whether any input was dense.
+    dense: bool,
+}
+
+impl Default for Union {
+    fn default() -> Self {
+        Self { registers: Box::new([0; REGISTERS]), dense: false }
+    }
+}
+
+impl Union {
+    /// Merges a value into the union. After an error the union is unusable.
+    pub fn add(&mut self, value: &[u8]) -> Result<(), Error> {
+        match validate(value)? {
+            Encoding::Dense => {
+                self.dense = true;
+                dense::merge(&value[HEADER_BYTES..], &mut self.registers);
+                Ok(())
+            }
+            Encoding::Sparse => sparse::merge(value, &mut self.registers),
+        }
+    }
+
+    /// Returns the registers, which PFDEBUG GETREG reports for a union of one value.
+    pub fn registers(&self) -> &Registers {
+        &self.registers
+    }
+
+    /// Estimates the union's cardinality, for PFCOUNT with several keys.
+    pub fn count(&self) -> u64 {
+        let mut histogram = [0; REGISTER_VALUES];
+        self.registers.iter().for_each(|register| histogram[usize::from(*register)] += 1);
+        estimate::cardinality(&histogram)
+    }
+
+    /// Writes the union to `destination`, for PFMERGE. The destination must be one of the inputs, or new from
+    /// [`create`]. It becomes dense if any input was dense, and its cached estimate is marked as stale.
+    pub fn write_to(&self, destination: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Error> {
+        let mut encoding = validate(destination)?;
+        let mut trail = sparse::SearchHint::default();
+        for (index, &pattern) in self.registers.iter().enumerate() {
+            if self.dense || encoding == Encoding::Dense {
+                break;
+            }
+            if pattern > 0 {
+                sparse::raise(destination, RegisterUpdate { index, pattern }, sparse_max_bytes, &mut trail)?;
+                encoding = validate(destination)?;
+            }
+        }
+        if self.dense || encoding == Encoding::Dense {
+            make_dense(destination, &self.registers);
+        }
+        invalidate_cache(destination);
+        Ok(())
+    }
+}
+
+/// Number of elements in the self-test, small enough not to block a shard for long.
+const TEST_ELEMENTS: u64 = 10_000;
+/// The self-test's sparse size limit, which equals the default. A sparse insertion takes linear time, so without a
+/// limit the test would take most of a second.
+const TEST_SPARSE_BYTES: usize = 3000;
+/// Maximum deviation of an estimate in the self-test, in standard errors.
+const TEST_ERRORS: f64 = 6.0;
+
+/// Runs PFSELFTEST: checks that both encodings agree and that their estimates are accurate. Returns a description of
+/// any failure.
+pub fn self_test(seed: u64) -> Result<(), String> {
+    let (mut sparse, mut dense) = (create(), create());
+    let failed = |error: Error| error.message().to_owned();
+    promote(&mut dense).map_err(failed)?;
+    let standard_error = 1.04 / (REGISTERS as f64).sqrt();
+    let mut checkpoint = 1;
+    for number in 1..=TEST_ELEMENTS {
+        let element = (number ^ seed).to_le_bytes();
+        let raised = add(&mut sparse, &element, TEST_SPARSE_BYTES).map_err(failed)?;
+        if add_in_place(&mut dense, &element) != Some(raised) {
+            return Err(format!("dense/sparse disagree on element {number}"));
+        }
+        if number < checkpoint {
+            continue;
+        }
+        let estimate = count(&dense).map_err(failed)?;
+        if count(&sparse) != Ok(estimate) {
+            return Err("dense/sparse disagree".to_owned());
+        }
+        // Allow an error of at least 1, because a collision among ten elements is unlikely but legitimate.
+        let most = (standard_error * TEST_ERRORS * number as f64).ceil().max(1.0);
+        if (estimate.abs_diff(number)) as f64 > most {
+            return Err(format!("Too big error. card:{number} abserr:{}", estimate.abs_diff(number)));
+        }
+        checkpoint *= 10;
+    }
+    Ok(())
+}
+
+/// The register that an element maps to, and the value that it raises the register to.
+#[derive(Clone, Copy, Debug)]
+struct RegisterUpdate {
+    index: usize,
+    /// Position of the lowest set bit above the index bits, from 1 to 51.
+    pattern: u8,
+}
+
+impl RegisterUpdate {
+    fn of(element: &[u8]) -> Self {
+        let hash = murmur_hash_64a(element, SEED);
+        // A sentinel bit above the pattern bits ends the search.
+        let pattern = (hash >> INDEX_BITS | 1 << PATTERN_BITS).trailing_zeros() + 1;
+        Self { index: hash as usize % REGISTERS, pattern: pattern as u8 }
+    }
+}
+
+/// Austin Appleby's MurmurHash64A, little endian.
+fn murmur_hash_64a(key: &[u8], seed: u64) -> u64 {
+    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
+    const SHIFT: u32 = 47;
+    let mut hash = seed ^ (key.len() as u64).wrapping_mul(FACTOR);
+    let (words, rest) = key.as_chunks::<8>();
+    for word in words {
+        let mut word = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
+        word ^= word >> SHIFT;
+        hash = (hash ^ word.wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
+    }
+    if !rest.is_empty() {
+        let mut last = [0; 8];
+        last[..rest.len()].copy_from_slice(rest);
+        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(FACTOR);
+    }
+    hash ^= hash >> SHIFT;
+    hash = hash.wrapping_mul(FACTOR);
+    hash ^ hash >> SHIFT
+}
+
+#[cfg(test)]
+mod tests;
