@@ -20,6 +20,7 @@ pub mod push;
 mod clients;
 pub mod cluster;
 mod data;
+mod env;
 pub mod limits;
 mod replication;
 mod scripts;
@@ -31,7 +32,7 @@ mod transactions;
 mod watchdog;
 
 use std::any::Any;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use slab::Slab;
@@ -44,6 +45,8 @@ pub use cluster::migration;
 pub use data::{loading, snapshot};
 pub use mesh::message::{Arrival, Handover, Message, Notice};
 pub use replication::{barrier, control, orders, replay, role};
+pub use env::Env;
+pub use mesh::message::send_to_control;
 pub use shared::Shared;
 
 use crate::base::clock;
@@ -57,16 +60,8 @@ use crate::slots::SlotMap;
 pub type ShardIo = Io<Message>;
 
 pub struct Shard {
-    // State used by all components
-    pub id: ExecutorId,
-    pub shared: Arc<Shared>,
-    core: Weak<Core<Shard>>,
-    pub config: Arc<Config>,
-    commands: Arc<Commands>,
-    /// This shard's copy of the map from slots to shards.
-    slots: SlotMap,
+    pub env: Env,
     gates: pipeline::admission::Gates,
-    now_ms: u64,
     stop: bool,
 
     // Components
@@ -103,9 +98,9 @@ pub struct Shard {
 pub fn start(core: &Rc<Core<Shard>>) {
     attach_executor(core);
     data::background::start(core);
-    if core.with(|shard, _| shard.id) == 0 {
+    if core.with(|shard, _| shard.env.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
-        if core.with(|shard, _| shard.shards()) > 1 {
+        if core.with(|shard, _| shard.env.shards()) > 1 {
             rebalance::balancing::start(core);
         }
     }
@@ -113,7 +108,7 @@ pub fn start(core: &Rc<Core<Shard>>) {
 
 /// Gives a shard a handle to its executor.
 fn attach_executor(core: &Rc<Core<Shard>>) {
-    core.with(|shard, _| shard.core = Rc::downgrade(core));
+    core.with(|shard, _| shard.env.core = Rc::downgrade(core));
 }
 
 impl Service for Shard {
@@ -160,10 +155,7 @@ impl Shard {
         seed: u64,
     ) -> Shard {
         let mut shard = Shard {
-            id,
-            core: Weak::new(),
             gates: Default::default(),
-            now_ms: clock::unix_ms(),
             stop: false,
             dispatch: pipeline::dispatch::Dispatch::new(&commands, &config),
             data: data::Data::new(slots.range_of(id), &config, seed),
@@ -187,10 +179,7 @@ impl Shard {
             balancing: Default::default(),
             pending_shards: None,
             config_lock: Default::default(),
-            slots,
-            shared,
-            config,
-            commands,
+            env: Env::new(id, slots, shared, config, commands),
         };
         shard.resize_per_shard_state();
         shard
@@ -203,21 +192,15 @@ impl Shard {
             self.set_loading(role::Loading::Blocking);
         } else {
             // Writes that arrive before the control executor has started must be logged too.
-            let role = role::Role::of(&self.config);
-            self.data.log_for_stream(self.config.appendonly && role == role::Role::Primary);
+            let role = role::Role::of(&self.env.config);
+            self.data.log_for_stream(self.env.config.appendonly && role == role::Role::Primary);
             self.set_role(role);
         }
     }
 
-    /// Returns the number of shards in the node, active or not.
-    #[inline]
-    pub fn shards(&self) -> usize {
-        self.slots.shard_count()
-    }
-
     /// Resizes the components that keep per-shard state.
     fn resize_per_shard_state(&mut self) {
-        let shards = self.shards();
+        let shards = self.env.shards();
         self.batches.set_shards(shards);
         self.pubsub.set_shards(shards);
         self.caching.set_shards(shards);
@@ -232,10 +215,10 @@ impl Shard {
         self.scripts.configure(&config);
         self.metrics.configure(&config);
         self.configure_access(&config);
-        if let Some(in_process) = &self.shared.in_process {
+        if let Some(in_process) = &self.env.shared.in_process {
             in_process.set_config(config.clone());
         }
-        self.config = config;
+        self.env.config = config;
         self.set_gates();
         self.enforce_maxmemory();
     }
@@ -248,17 +231,8 @@ impl Shard {
         Some(result)
     }
 
-    /// Returns this shard's executor and task spawner, or `None` if the executor is stopping.
-    fn executor(&self) -> Option<(Rc<Core<Shard>>, task::Tasks)> {
-        self.core.upgrade().map(|core| (core.clone(), core.tasks.clone()))
-    }
-
-    pub fn now(&self) -> u64 {
-        self.now_ms
-    }
-
     pub fn begin_tick(&mut self) {
-        self.now_ms = clock::unix_ms();
+        self.env.now_ms = clock::unix_ms();
         self.metrics.begin_tick();
     }
 

@@ -14,7 +14,7 @@ use crate::runtime::Core;
 const FEEDS_PER_TIMEOUT: u32 = 4;
 
 pub async fn feed(core: Rc<Core<Shard>>) {
-    let supervisor = Supervisor::detect(core.with(|shard, _| shard.config.supervised));
+    let supervisor = Supervisor::detect(core.with(|shard, _| shard.env.config.supervised));
     let Some(timeout) = supervisor.watchdog() else { return };
     while ask_control(&core, Control::Status).await.is_some() {
         on_all(&core, |_, _| ()).await;

@@ -58,8 +58,8 @@ impl Shard {
 
     fn on_accepted(&mut self, io: &mut ShardIo, listener: u32, fd: OwnedFd) {
         let ends = net::endpoints(&fd);
-        let is_plain = !listeners::uses_tls(listener, &self.config);
-        if self.shared.client_count() >= self.config.maxclients as usize {
+        let is_plain = !listeners::uses_tls(listener, &self.env.config);
+        if self.env.shared.client_count() >= self.env.config.maxclients as usize {
             self.metrics.stats.counters.connections_rejected += 1;
             // As in Redis, no TLS handshake is performed just to report the error.
             if is_plain {
@@ -78,9 +78,9 @@ impl Shard {
     /// Gives an accepted connection to a shard.
     pub(super) fn assign_to_shard(&mut self, io: &mut ShardIo, arrival: Arrival) {
         // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
-        let target = if arrival.listener == LISTENER_SHARD { self.id } else { self.shard_with_fewest_clients() };
-        self.shared.add_client(target);
-        if target == self.id {
+        let target = if arrival.listener == LISTENER_SHARD { self.env.id } else { self.shard_with_fewest_clients() };
+        self.env.shared.add_client(target);
+        if target == self.env.id {
             self.on_arrival(io, arrival);
         } else {
             io.post(target, Message::Connection(Box::new(arrival)));
@@ -90,29 +90,29 @@ impl Shard {
     /// Returns whether protected mode refuses a connection.
     pub(super) fn is_protected_from(&self, ends: &Endpoints) -> bool {
         let open = |ip: IpAddr| !ip.to_canonical().is_loopback();
-        self.config.protected_mode
+        self.env.config.protected_mode
             && self.access.users.default_user().takes_any_password()
             && ends.peer.is_some_and(|peer| open(peer.ip()))
     }
 
     /// Returns the active shard with the fewest clients, preferring this one in a tie.
     fn shard_with_fewest_clients(&self) -> usize {
-        let count = |shard: usize| self.shared.of(shard).clients.load(Ordering::Relaxed);
-        let (active, avoided) = (self.shared.active_shards(), self.shared.avoided.load(Ordering::Relaxed));
-        (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != self.id)).unwrap_or(self.id)
+        let count = |shard: usize| self.env.shared.of(shard).clients.load(Ordering::Relaxed);
+        let (active, avoided) = (self.env.shared.active_shards(), self.env.shared.avoided.load(Ordering::Relaxed));
+        (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != self.env.id)).unwrap_or(self.env.id)
     }
 
     /// Starts serving a connection that is already included in this shard's client count.
     pub fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
         let Arrival { fd, ends, listener } = arrival;
         self.metrics.stats.counters.connections_received += 1;
-        let socket = listeners::attach(io, fd, listener, &self.config);
-        let id = self.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
-        let unix_path = (listener == LISTENER_UNIX).then(|| self.config.unixsocket.display().to_string());
-        let client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.now_ms);
+        let socket = listeners::attach(io, fd, listener, &self.env.config);
+        let id = self.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
+        let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
+        let client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.env.now_ms);
         client.placement.pinned.set(matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));
-        if listeners::uses_tls(listener, &self.config) {
+        if listeners::uses_tls(listener, &self.env.config) {
             self.begin_handshake(io, socket);
         } else {
             io.start_receiving(socket);
@@ -129,7 +129,7 @@ impl Shard {
         {
             return self.fail_tls(io, socket, "a handshake on a plain port (connect to 'tls-port', or without TLS)");
         }
-        let now_ms = self.now_ms;
+        let now_ms = self.env.now_ms;
         self.serve(io, socket, |shard, io, connection| {
             connection.client.traffic.active_ms = now_ms;
             connection.client.traffic.received_bytes += data.len() as u64;
@@ -159,7 +159,7 @@ impl Shard {
 
     /// Handles part of a large value that was received directly into its final buffer.
     fn on_received_into(&mut self, io: &mut ShardIo, socket: SocketId, buffer: Vec<u8>) {
-        let now_ms = self.now_ms;
+        let now_ms = self.env.now_ms;
         self.serve(io, socket, |shard, io, connection| {
             connection.client.traffic.active_ms = now_ms;
             if let Some(large) = connection.input.parser.large() {
@@ -194,7 +194,7 @@ impl Shard {
         // The backlog of a paused client does not count: one tick can receive more than the limit.
         // `STALLED_INPUT_BYTES` bounds it.
         let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
-        if held > self.config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
+        if held > self.env.config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
             warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());
             self.metrics.stats.counters.query_buffer_limit_disconnections += 1;
             return Disposition::Close;
@@ -249,7 +249,7 @@ impl Shard {
     }
 
     /// Resumes processing a client's input after a pause.
-    pub(super) fn resume_input(&mut self, io: &mut ShardIo, socket: SocketId) {
+    pub(in crate::shard) fn resume_input(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, &[]));
     }
 
@@ -271,7 +271,7 @@ impl Shard {
     /// Handles a partial send. The unsent rest occupies `held` bytes.
     fn on_sent_part(&mut self, socket: SocketId, bytes: usize, held: usize) {
         self.metrics.stats.counters.net_output_bytes += bytes as u64;
-        let now_ms = self.now_ms;
+        let now_ms = self.env.now_ms;
         let Some(connection) = self.clients.get_mut(socket) else { return };
         let client = &mut connection.client;
         client.output.sending_bytes = held;
@@ -286,7 +286,7 @@ impl Shard {
 
     fn on_sent(&mut self, socket: SocketId, buffer: Out, bytes: usize) {
         self.metrics.stats.counters.net_output_bytes += bytes as u64;
-        let now_ms = self.now_ms;
+        let now_ms = self.env.now_ms;
         let Some(connection) = self.clients.get_mut(socket) else { return };
         let client = &mut connection.client;
         client.output.sending_bytes = 0;
@@ -367,7 +367,7 @@ impl Shard {
 
     /// Resumes the clients and batches that are scheduled for this tick.
     pub fn resume_waiting(&mut self, io: &mut ShardIo) {
-        self.fairness.begin_tick(self.now_ms, self.has_heavy_work());
+        self.fairness.begin_tick(self.env.now_ms, self.has_heavy_work());
         let looks_for_stream = self.suspend_stream_check(io);
         // A task may have ended a pause.
         self.resume_after_pause(io);
@@ -387,7 +387,7 @@ impl Shard {
         if !self.clients.has_throttled() && !self.batches.has_held_back() && !self.gates.log_backpressure {
             return;
         }
-        if (0..self.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || self.is_bus_behind(io) {
+        if (0..self.env.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || self.is_bus_behind(io) {
             // No event signals that the outbox has drained, so poll.
             io.poll_soon();
             return;
@@ -422,7 +422,7 @@ impl Shard {
         if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working {
             return Disposition::Close;
         }
-        let limits = &self.config.client_output_buffer_limit;
+        let limits = &self.env.config.client_output_buffer_limit;
         let limit = if client.subscribed { limits.pubsub } else { limits.normal };
         let over_unauthenticated_limit = !client.session.is_authenticated() && pending > UNAUTHENTICATED_OUTPUT_BYTES;
         if client.output.overflowed
@@ -459,7 +459,7 @@ impl Shard {
                 client.output.uncounted = client.output.uncounted.take(2 * client.output_bytes());
             }
             client.output.sending_bytes = out.len();
-            client.output.sent_ms = self.now_ms;
+            client.output.sent_ms = self.env.now_ms;
             self.metrics.stats.counters.writes_processed += 1;
             io.send_quietly(client.socket, out);
             if client.paused_by.has(PauseReason::ENDING) {
@@ -496,7 +496,7 @@ impl Shard {
             if client.paused_by.any() { self.fairness.is_next(client.socket) } else { output.replies.awaits_key_command() };
         is_more_coming
             && output.ready.len() <= COALESCE_BYTES
-            && output.pipeline_began_ms.is_some_and(|began| self.now_ms.abs_diff(began) < COALESCE_MS)
+            && output.pipeline_began_ms.is_some_and(|began| self.env.now_ms.abs_diff(began) < COALESCE_MS)
     }
 
     /// Takes the output that may be sent now.
@@ -561,8 +561,8 @@ impl Shard {
     /// and frees the buffers of idle clients. Each call visits only some clients, so thousands of them cost an idle
     /// shard almost nothing.
     pub fn sweep_clients(&mut self, io: &mut ShardIo) {
-        let timeout_ms = u64::from(self.config.timeout) * 1000;
-        let now_ms = self.now_ms;
+        let timeout_ms = u64::from(self.env.config.timeout) * 1000;
+        let now_ms = self.env.now_ms;
         let (mut idle, mut silent, mut over_limit) = (Vec::new(), Vec::new(), Vec::new());
         let mut unfinished = Vec::new();
         for Connection { input, client } in self.clients.sweep() {

@@ -30,7 +30,7 @@ impl Shard {
         let Connection { mut input, client } = *connection;
         let (Some(leaves), Some(connection)) = (client.replica_handover, io.detach(socket)) else { return };
         let (request, capabilities) = *leaves;
-        let handler = self.commands.lookup(&request.args()).map(|id| self.commands.get(id).handler);
+        let handler = self.env.commands.lookup(&request.args()).map(|id| self.env.commands.get(id).handler);
         let handover = Handover {
             imports_slots: matches!(handler, Some(Handler::Server(Server::SlotMigration))),
             connection,
@@ -60,7 +60,7 @@ impl Shard {
         self.unwatch(io, &mut connection.client);
         self.stop_tracking(io, &mut connection.client);
         if !connection.client.session.modes.from_primary {
-            self.shared.remove_client(self.id);
+            self.env.shared.remove_client(self.env.id);
         }
         self.stop_monitor(io, &mut connection.client);
         if connection.client.subscribed {

@@ -80,7 +80,7 @@ impl InProcess {
 impl Shard {
     #[cold]
     pub(super) fn accept_in_process(&mut self, io: &mut ShardIo) {
-        let Some(in_process) = &self.shared.in_process else { return };
+        let Some(in_process) = &self.env.shared.in_process else { return };
         in_process.signal.take();
         let waiting = std::mem::take(&mut in_process.state().waiting);
         for (arrival, open_node) in waiting {

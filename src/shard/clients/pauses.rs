@@ -37,6 +37,15 @@ pub struct Pauses {
 }
 
 impl Pauses {
+    /// Returns whether any kind of pause is in force.
+    pub fn is_paused(&self) -> bool {
+        self.by_client.is_some() || self.are_writes_held()
+    }
+
+    pub fn are_writes_held(&self) -> bool {
+        self.by_node.contains(&true) || self.pending > 0
+    }
+
     /// The CLIENT PAUSE that is in force.
     pub fn by_client(&self) -> Option<Pause> {
         self.by_client
@@ -100,7 +109,7 @@ impl Shard {
     }
 
     fn apply_holds(&mut self) {
-        if self.is_paused() {
+        if self.pauses.is_paused() {
             self.reset_expiry_mode();
             self.set_gates();
         } else {
@@ -120,30 +129,21 @@ impl Shard {
 
     fn is_command_paused(&self, client: &Client, id: CommandId, traits: CombinedFlags) -> bool {
         match self.pauses.by_client {
-            None if !self.are_writes_held() => false,
+            None if !self.pauses.are_writes_held() => false,
             // The replication stream is never paused.
             _ if client.session.modes.from_primary => false,
             // Nothing may overtake commands that were in flight when the pause began.
-            _ if self.has_postponed(self.id, client.socket) => true,
+            _ if self.has_postponed(self.env.id, client.socket) => true,
             None | Some(Pause { writes_only: true, .. }) => traits.may_propagate(),
             // The client that ends the pause must get through.
-            Some(_) => !self.commands.full_name(id).starts_with("client|"),
+            Some(_) => !self.env.commands.full_name(id).starts_with("client|"),
         }
-    }
-
-    /// Returns whether any kind of pause is in force.
-    pub(in crate::shard) fn is_paused(&self) -> bool {
-        self.pauses.by_client.is_some() || self.are_writes_held()
-    }
-
-    pub(super) fn are_writes_held(&self) -> bool {
-        self.pauses.by_node.contains(&true) || self.pauses.pending > 0
     }
 
     /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
     /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
     /// a replica.
     pub(in crate::shard) fn is_data_frozen(&self) -> bool {
-        self.is_paused() || self.transactions.locks().is_shard_exclusive()
+        self.pauses.is_paused() || self.transactions.locks().is_shard_exclusive()
     }
 }

@@ -15,7 +15,7 @@ use crate::shard::{Shard, ShardIo};
 impl Shard {
     pub(super) fn begin_handshake(&mut self, io: &mut ShardIo, socket: SocketId) {
         let context = self
-            .config
+            .env.config
             .tls
             .as_ref()
             .ok_or_else(|| io::Error::other("TLS is turned off (see 'tls-port' and 'tls-cluster')"));
@@ -46,7 +46,7 @@ impl Shard {
     /// Returns the user name that `tls-auth-clients-user` selects from a certificate. Among several URIs, prefers the
     /// first that names an enabled user.
     fn user_named_by(&self, certificate: &[u8]) -> Option<Vec<u8>> {
-        match self.config.tls_auth_clients_user {
+        match self.env.config.tls_auth_clients_user {
             TlsUserField::Off => None,
             TlsUserField::CommonName => tls::common_name(certificate).map(Vec::from),
             TlsUserField::Uri => {

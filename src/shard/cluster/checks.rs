@@ -97,13 +97,13 @@ impl Shard {
         if !slot.is_some_and(|slot| self.cluster.view.serves_all(slot)) {
             let (traits, view) = (self.traits(client, id, command, args), &self.cluster.view);
             if let Err(redirect) =
-                demand.and_then(|demand| view.judge(demand.with(traits), client.routing, &self.config))
+                demand.and_then(|demand| view.judge(demand.with(traits), client.routing, &self.env.config))
             {
                 let error = self.redirection(redirect, client.routing);
                 return Some(self.reject_with_redirect(io, client, id, &error));
             }
         }
-        if matches!(self.role(), Role::Replica { .. }) && slot.is_some_and(|slot| self.cluster.view.is_mine(slot)) {
+        if matches!(self.env.role, Role::Replica { .. }) && slot.is_some_and(|slot| self.cluster.view.is_mine(slot)) {
             client.paused_by.add(PauseReason::PAUSE);
             self.cluster.awaiting_role.push(client.socket);
             return Some(Step::Wait);
@@ -118,7 +118,7 @@ impl Shard {
 
     #[inline]
     fn is_replica_read(&self, id: CommandId, slot: u16, routing: Routing) -> bool {
-        self.cluster.view.serves_reads(slot, routing) && !self.commands.get(id).flags.has(Flags::WRITE)
+        self.cluster.view.serves_reads(slot, routing) && !self.env.commands.get(id).flags.has(Flags::WRITE)
     }
 
     // At execution
@@ -137,14 +137,14 @@ impl Shard {
     }
 
     fn check_command(&mut self, used: Use<'_>, routing: Routing) -> Outcome {
-        let command = self.commands.get(used.0);
+        let command = self.env.commands.get(used.0);
         self.check(Demand::of(command, &used.1), routing, std::iter::once(used))?;
         sort::check_slots(command.name, &used.1)
     }
 
     /// Checks a command inside a running block or script, which may have begun several ticks ago.
     fn check_in_block(&self, id: CommandId, args: &Args<'_>, routing: Routing) -> Outcome {
-        let command = self.commands.get(id);
+        let command = self.env.commands.get(id);
         if command.flags.has(Flags::WRITE) {
             let kept = Demand::of(command, args).and_then(|demand| self.check_not_lost(demand));
             kept.map_err(|redirect| self.redirection(redirect, routing))?;
@@ -198,8 +198,8 @@ impl Shard {
         let served = if view.topology.is_down {
             Err(Redirect::Down)
         } else {
-            let demand = Demand::of(self.commands.get(blocked.command), &blocked.args.args());
-            demand.and_then(|demand| view.judge(demand, client.routing, &self.config))
+            let demand = Demand::of(self.env.commands.get(blocked.command), &blocked.args.args());
+            demand.and_then(|demand| view.judge(demand, client.routing, &self.env.config))
         };
         served.map(drop).map_err(|redirect| self.redirection(redirect, client.routing))
     }
@@ -214,7 +214,7 @@ impl Shard {
         origin: Origin,
         traits: CombinedFlags,
     ) -> Outcome {
-        let demand = Demand::of(self.commands.get(id), args).map(|demand| demand.with(traits));
+        let demand = Demand::of(self.env.commands.get(id), args).map(|demand| demand.with(traits));
         self.check(demand, origin.routing, std::iter::once((id, *args, origin.database.into())))
     }
 
@@ -231,7 +231,7 @@ impl Shard {
 
     /// Checks a command called by a script, on the shard that holds its keys.
     pub(in crate::shard) fn check_script_call(&mut self, script: &mut ScriptSlots, used: Use<'_>) -> Outcome {
-        let command = self.commands.get(used.0);
+        let command = self.env.commands.get(used.0);
         let slot = Demand::of(command, &used.1).and_then(|demand| {
             self.decide(&script.view, demand, script.routing, std::iter::once(used))?;
             if command.flags.has(Flags::WRITE) {
@@ -242,7 +242,7 @@ impl Shard {
             }
             Ok(demand.slot)
         });
-        match slot.map_err(|redirect| redirect.in_script(self.commands.full_name(used.0)))? {
+        match slot.map_err(|redirect| redirect.in_script(self.env.commands.full_name(used.0)))? {
             Some(slot) if !script.may_cross && *script.slot.get_or_insert(slot) != slot => Err(OTHER_SLOT),
             Some(_) | None => Ok(()),
         }
@@ -263,7 +263,7 @@ impl Shard {
 
     fn demand_of_block(&self, batch: &Batch) -> Result<Demand, Redirect> {
         let mut commands =
-            batch.requests.iter().map(|request| (self.commands.get(request.command), batch.args(request)));
+            batch.requests.iter().map(|request| (self.env.commands.get(request.command), batch.args(request)));
         commands.try_fold(Demand::default(), |demand, (command, args)| demand.and(command, &args))
     }
 
@@ -285,7 +285,7 @@ impl Shard {
         routing: Routing,
         uses: impl Iterator<Item = Use<'a>>,
     ) -> Result<(), Redirect> {
-        match (view.judge(demand, routing, &self.config)?, demand.slot) {
+        match (view.judge(demand, routing, &self.env.config)?, demand.slot) {
             (Served::Always, _) | (_, None) => Ok(()),
             (served, Some(slot)) => served.given(slot, &self.presence(slot, uses)),
         }
@@ -295,13 +295,13 @@ impl Shard {
     fn presence<'a>(&mut self, slot: u16, uses: impl Iterator<Item = Use<'a>>) -> Presence {
         let (mut presence, mut first) = (Presence::default(), None);
         let space = self.data.keyspace_with(slot);
-        for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(self.commands.get(*id))) {
-            for_each_claim(self.commands.get(id), &args, database, |db, key, _| {
+        for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(self.env.commands.get(*id))) {
+            for_each_claim(self.env.commands.get(id), &args, database, |db, key, _| {
                 let hash = space.hash(key, slot);
                 presence.several |= *first.get_or_insert(hash.hash) != hash.hash;
                 if db != database {
                     presence.crosses_databases = true;
-                } else if space.peek(db, hash, key, self.now_ms).is_some() {
+                } else if space.peek(db, hash, key, self.env.now_ms).is_some() {
                     presence.any_present = true;
                 } else {
                     presence.any_missing = true;
@@ -312,7 +312,7 @@ impl Shard {
     }
 
     fn redirection(&self, redirect: Redirect, routing: Routing) -> Error {
-        self.cluster.view.error(redirect, routing, &self.config)
+        self.cluster.view.error(redirect, routing, &self.env.config)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::session::client::Client;
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Answer, Call, SHUTTING_DOWN, ask_control};
 use crate::shard::role::Role;
-use crate::shard::{Hold, Shard, ShardIo};
+use crate::shard::{send_to_control, Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode};
 
@@ -96,7 +96,7 @@ impl Importing {
 
 /// Forwards a command to the migration driver.
 pub async fn command(call: Rc<Call>, name: &'static str) -> Result<Out, Error> {
-    if !call.here(|shard, _| shard.config.cluster_enabled) {
+    if !call.here(|shard, _| shard.env.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
     let (args, proto) = (Box::new(call.args().to_owned()), call.proto);
@@ -110,8 +110,8 @@ pub async fn trim_slots(call: Rc<Call>) -> Result<Out, Error> {
     call.here(|shard, _| {
         let is_served = |slot: &u16| shard.cluster.topology().owner(*slot) == Some(crate::slots::Topology::MYSELF);
         match slots.iter().find(is_served) {
-            _ if shard.role().is_replica() => Ok(()),
-            _ if !shard.config.cluster_enabled => Err(NOT_ENABLED),
+            _ if shard.env.role.is_replica() => Ok(()),
+            _ if !shard.env.config.cluster_enabled => Err(NOT_ENABLED),
             Some(slot) => Err(Error::with(format!("ERR the slot {slot} is served by this node"))),
             None => Ok(()),
         }
@@ -124,8 +124,8 @@ pub async fn trim_slots(call: Rc<Call>) -> Result<Out, Error> {
 
 impl Shard {
     pub(in crate::shard) fn migration_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let name = self.commands.get(id).name;
-        if name != "syncslots" || !self.config.cluster_enabled {
+        let name = self.env.commands.get(id).name;
+        if name != "syncslots" || !self.env.config.cluster_enabled {
             return self.start_call(client, id, args, move |call| command(call, name));
         }
         let error = match Word::parse(args.get(2)) {
@@ -151,13 +151,13 @@ impl Shard {
     }
 
     pub(in crate::shard) fn on_migration_order(&mut self, order: MigrationOrder) {
-        let Some((core, tasks)) = self.executor() else {
+        let Some((core, tasks)) = self.env.executor() else {
             return; // the executor is ending
         };
         match order {
             MigrationOrder::Hide(slots) => {
                 self.data.importing.slots = Some(slots).filter(|slots| !slots.is_empty());
-                self.data.importing.note_at_ms = (self.id == 0).then_some(0);
+                self.data.importing.note_at_ms = (self.env.id == 0).then_some(0);
                 self.note_importing();
             }
             MigrationOrder::Purge { task, slots } => tasks.spawn(async move {
@@ -170,7 +170,7 @@ impl Shard {
                 report(&core, Report::Read { task, part: part.flatten() });
             }),
             MigrationOrder::Run { task, batch } => {
-                let id = self.id;
+                let id = self.env.id;
                 tasks.spawn(async move {
                     if let Some(result) = locked(&core, Mode::Exclusive, (batch, None), Shard::try_import).await {
                         report(&core, Report::Ran { task, core: id, result });
@@ -182,13 +182,13 @@ impl Shard {
 
     fn read_part(&mut self, io: &mut ShardIo, wanted: Wanted) -> Option<Box<Part>> {
         self.close_log(io);
-        let (keyspace, number) = (&self.data.keyspace, self.shared.sequencer.next());
+        let (keyspace, number) = (&self.data.keyspace, self.env.shared.sequencer.next());
         keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
     }
 
     /// Runs imported commands, or returns them for a retry while writes must wait.
     fn try_import(&mut self, io: &mut ShardIo, (batch, full_since): Delayed) -> Result<Result<(), String>, Delayed> {
-        if self.role() != Role::Primary {
+        if self.env.role != Role::Primary {
             return Ok(Err("A failover occurred during slot import".to_owned()));
         }
         // Ignore the migration pause. Otherwise two nodes that export to each other would deadlock.
@@ -220,7 +220,7 @@ impl Shard {
                 return Err(OUT_OF_MEMORY.to_owned());
             } else if response.result != CallResult::Ok {
                 let (name, error) =
-                    (self.commands.full_name(request.command), clipped(reply.buf.trim_ascii()).escape_ascii());
+                    (self.env.commands.full_name(request.command), clipped(reply.buf.trim_ascii()).escape_ascii());
                 return Err(format!("Failed to process command during slot migration: '{name}': {error}"));
             }
         }
@@ -229,13 +229,13 @@ impl Shard {
 
     /// Logs the importing slots for replicas and the append-only file, if the note is due.
     pub(in crate::shard) fn note_importing(&mut self) {
-        if self.data.importing.note_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
+        if self.data.importing.note_at_ms.is_none_or(|at_ms| at_ms > self.env.now_ms)
             || self.pauses.is_paused_except_for(Hold::Migration)
         {
             return;
         }
         let importing = &mut self.data.importing;
-        importing.note_at_ms = importing.slots.as_ref().map(|_| self.now_ms + NOTE_INTERVAL_MS);
+        importing.note_at_ms = importing.slots.as_ref().map(|_| self.env.now_ms + NOTE_INTERVAL_MS);
         let slots = importing.slots.clone().unwrap_or_default();
         self.log_slot_note(Note::Importing, &slots);
     }
@@ -249,7 +249,7 @@ impl Shard {
     /// Fails all imports, after a command has emptied a database or an importing slot.
     pub(in crate::shard) fn fail_imports(&self, io: &mut ShardIo) {
         if self.data.importing.slots.is_some() {
-            self.send_to_control(io, Control::Migration(Report::Flushed));
+            send_to_control(io, Control::Migration(Report::Flushed));
         }
     }
 
@@ -263,7 +263,7 @@ impl Shard {
     /// Picks a key for RANDOMKEY. If the first pick is hidden, takes a key from a random visible slot or those after
     /// it.
     pub(in crate::shard) fn random_visible_key(&mut self, db: usize) -> Option<Vec<u8>> {
-        let key = self.data.keyspace.random_key(db, self.now_ms)?.to_vec();
+        let key = self.data.keyspace.random_key(db, self.env.now_ms)?.to_vec();
         if !self.data.importing.hides(&key) {
             return Some(key);
         }
@@ -276,7 +276,7 @@ impl Shard {
             .map(|slots| start.max(*slots.start())..=*slots.end());
         from_start
             .chain(visible.ranges())
-            .find_map(|slots| keyspace.live_key_in_slots(db, slots, self.now_ms).map(<[u8]>::to_vec))
+            .find_map(|slots| keyspace.live_key_in_slots(db, slots, self.env.now_ms).map(<[u8]>::to_vec))
     }
 }
 
@@ -286,7 +286,7 @@ type Delayed = (Box<Batch>, Option<Instant>);
 fn report(core: &Rc<Core<Shard>>, report: Report) {
     core.with(|shard, io| {
         shard.close_log(io);
-        shard.send_to_control(io, Control::Migration(report));
+        send_to_control(io, Control::Migration(report));
     });
 }
 

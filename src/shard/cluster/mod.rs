@@ -62,7 +62,7 @@ impl Shard {
 
     /// Whether the slot belongs to this node or its primary. Always true outside cluster mode.
     pub(super) fn serves_slot(&self, slot: u16) -> bool {
-        !self.config.cluster_enabled || self.cluster.view.is_of_shard(slot)
+        !self.env.config.cluster_enabled || self.cluster.view.is_of_shard(slot)
     }
 
     /// Resumes the clients that waited for the role and the topology to agree. Called when either changes.

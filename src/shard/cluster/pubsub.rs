@@ -19,7 +19,7 @@ use crate::pubsub::Kind;
 use crate::runtime::REPLICATION;
 use crate::shard::control::{ClusterControl, Control};
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, UNDELIVERED_BUS_BYTES, MAX_BUS_MESSAGES_IN_FLIGHT};
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{send_to_control, Notice, Shard, ShardIo};
 use crate::slots::slot_of;
 
 /// The messages published in this tick.
@@ -86,7 +86,7 @@ impl Shard {
     pub(in crate::shard) fn post_to_bus(&mut self, io: &mut ShardIo) {
         if !self.cluster.outgoing.messages.is_empty() {
             let messages = std::mem::take(&mut self.cluster.outgoing).messages;
-            self.send_to_control(io, Control::Cluster(ClusterControl::Publish(messages)));
+            send_to_control(io, Control::Cluster(ClusterControl::Publish(messages)));
         }
     }
 
@@ -100,7 +100,7 @@ impl Shard {
             self.publish_now(io, if *is_sharded { Kind::ShardChannel } else { Kind::Channel }, channel, message);
         }
         self.post_publications(io);
-        for shard in 0..self.shards() {
+        for shard in 0..self.env.shards() {
             if io.untaken(shard) > 0 {
                 self.notify(io, shard, Notice::BusMessagesDelivered(batch.clone()));
             }

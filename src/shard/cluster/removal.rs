@@ -86,7 +86,7 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
             done.await;
         })
     };
-    for answer in (0..core.with(|shard, _| shard.shards())).map(ask).collect::<Vec<_>>() {
+    for answer in (0..core.with(|shard, _| shard.env.shards())).map(ask).collect::<Vec<_>>() {
         answer.await;
     }
 }
@@ -119,7 +119,7 @@ pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
         }
         let keys = shard.remove_from_slot(slot, KEYS_REMOVED_PER_STEP);
         for (db, key) in &keys {
-            shard.data.view(*db, shard.now_ms, false).event(key, EventClass::Generic, "del");
+            shard.data.view(*db, shard.env.now_ms, false).event(key, EventClass::Generic, "del");
         }
         shard.process_key_changes(io, Some(author));
         keys
@@ -151,7 +151,7 @@ impl Shard {
     /// Requests the lock for the next step, ahead of all later commands. Call this whenever writes to a pending slot
     /// may have become possible.
     pub(in crate::shard) fn lock_for_removal(&mut self) {
-        if !self.shared.long_scripts.is_any_blocking() || self.returned_slots().next().is_some() {
+        if !self.env.shared.long_scripts.is_any_blocking() || self.returned_slots().next().is_some() {
             self.queue_removal_step();
         }
     }
@@ -170,13 +170,13 @@ impl Shard {
     }
 
     fn may_remove(&self) -> bool {
-        self.role() == Role::Primary && !self.is_paused()
+        self.env.role == Role::Primary && !self.pauses.is_paused()
     }
 
     /// Advances the background removal. Called once per tick.
     #[cold]
     pub(in crate::shard) fn tend_removal(&mut self, io: &mut ShardIo) {
-        if matches!(self.role(), Role::Replica { .. }) && self.cluster.topology().primary.is_some() {
+        if matches!(self.env.role, Role::Replica { .. }) && self.cluster.topology().primary.is_some() {
             self.cluster.removal.pending = SlotSet::default();
         }
         self.announce_removal();
@@ -197,7 +197,7 @@ impl Shard {
         if self.cluster.removal.state == State::Unlocked && self.cluster.removal.pending.is_empty() {
             let Removal { removed_keys, waiting, .. } = std::mem::take(&mut self.cluster.removal);
             if removed_keys > 0 {
-                info!("Shard {} has removed {removed_keys} keys of slots that this node does not serve.", self.id);
+                info!("Shard {} has removed {removed_keys} keys of slots that this node does not serve.", self.env.id);
             }
             waiting.into_iter().for_each(|sender| sender.send(()));
         } else if self.gates.log_backpressure {
@@ -210,15 +210,15 @@ impl Shard {
     /// Unlike the removal itself, this continues during CLIENT PAUSE. It stops only while the stream must not grow.
     fn announce_removal(&mut self) {
         let is_held = |why| self.pauses.is_held_for(why);
-        if self.role() != Role::Primary || [Hold::Failover, Hold::Shutdown, Hold::Reload].into_iter().any(is_held) {
+        if self.env.role != Role::Primary || [Hold::Failover, Hold::Shutdown, Hold::Reload].into_iter().any(is_held) {
             return;
         }
         let removal = &mut self.cluster.removal;
         let own = removal.pending.intersection(self.data.keyspace.slots());
-        let is_due = removal.announce_at_ms <= self.now_ms || !own.difference(&removal.announced).is_empty();
+        let is_due = removal.announce_at_ms <= self.env.now_ms || !own.difference(&removal.announced).is_empty();
         if is_due && !own.is_empty() {
             removal.announced = removal.announced.union(&own);
-            removal.announce_at_ms = self.now_ms + ANNOUNCE_INTERVAL_MS;
+            removal.announce_at_ms = self.env.now_ms + ANNOUNCE_INTERVAL_MS;
             self.log_slot_note(Note::Removing, &own);
         }
     }
@@ -265,7 +265,7 @@ impl Shard {
             space.keys_in_slot(db, slot, limit - keys.len(), |key| keys.push((db, key.to_vec())));
         }
         for (db, key) in &keys {
-            self.data.view(*db, self.now_ms, false).discard(key);
+            self.data.view(*db, self.env.now_ms, false).discard(key);
         }
         self.data.changes += keys.len() as u64;
         keys

@@ -67,9 +67,9 @@ async fn run_periodic_work(core: Rc<Core<Shard>>) {
             core.with(|shard, io| shard.housekeep(io));
         }
         let (interval, effort) = core.with(|shard, _| {
-            let hz = shard.config.hz.clamp(1, 500);
+            let hz = shard.env.config.hz.clamp(1, 500);
             // With `hz` below 10, the housekeeping interval sets the pace.
-            ((Duration::from_secs(1) / hz).min(HOUSEKEEPING_INTERVAL), shard.config.active_expire_effort)
+            ((Duration::from_secs(1) / hz).min(HOUSEKEEPING_INTERVAL), shard.env.config.active_expire_effort)
         });
         core.tasks.sleep(interval).await;
         let share = interval * (EXPIRE_PERCENT + 2 * (effort - 1)) / 100;
@@ -108,10 +108,10 @@ async fn compact(core: Rc<Core<Shard>>) {
 
 impl Shard {
     fn housekeep(&mut self, io: &mut ShardIo) {
-        self.now_ms = clock::unix_ms();
+        self.env.now_ms = clock::unix_ms();
         self.metrics.stats.sample_rates(clock::unix_us());
-        self.metrics.stop_overdue_hot_keys(self.now_ms);
-        self.shared.of(self.id).changes.store(self.data.changes, Ordering::Relaxed);
+        self.metrics.stop_overdue_hot_keys(self.env.now_ms);
+        self.env.shared.of(self.env.id).changes.store(self.data.changes, Ordering::Relaxed);
         memory::peak_bytes();
         // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
         self.clients.trim_spare_buffers();
@@ -134,7 +134,7 @@ impl Shard {
     /// otherwise delay that.
     pub(in crate::shard) fn give_back_memory(&mut self) {
         let used = self.update_peak_memory();
-        let enough = (GIVE_BACK_BYTES / self.shards() as i64).max(used / 4);
+        let enough = (GIVE_BACK_BYTES / self.env.shards() as i64).max(used / 4);
         let is_quiet = self.data.upkeep.garbage.is_empty() && lazy_free::is_empty();
         // Memory freed after a running compaction has passed it is left for the next one.
         if self.data.upkeep.highest_bytes - used >= enough && is_quiet && !self.data.upkeep.is_compacting {
@@ -149,7 +149,7 @@ impl Shard {
         if self.data.upkeep.is_compacting {
             return;
         }
-        if let Some((core, tasks)) = self.executor() {
+        if let Some((core, tasks)) = self.env.executor() {
             self.data.upkeep.is_compacting = true;
             tasks.spawn(compact(core));
         }
@@ -177,7 +177,7 @@ impl Shard {
         if self.is_data_frozen() || self.data.upkeep.active_expiry_disabled {
             return false;
         }
-        if self.role().is_replica() {
+        if self.env.role.is_replica() {
             return self.expire_own(io, now_ms, entries);
         }
         // Expire keys as a reader would: under shared locks, but not where the lock holder may have written.
@@ -206,7 +206,7 @@ impl Shard {
         if self.data.upkeep.is_freeing {
             return;
         }
-        if let Some((core, tasks)) = self.executor() {
+        if let Some((core, tasks)) = self.env.executor() {
             self.data.upkeep.is_freeing = true;
             tasks.spawn(free(core));
         }

@@ -94,7 +94,7 @@ impl Shard {
     /// The shard evicts its own keys, and asks fuller shards to do the same in their next tick. The command is refused
     /// only if memory is still above the limit and no shard has anything to evict.
     pub(in crate::shard) fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
-        self.make_room_for(self.commands.get(id).flags)
+        self.make_room_for(self.env.commands.get(id).flags)
     }
 
     /// Evicts to make room for an operation with these command flags, or refuses it.
@@ -134,7 +134,7 @@ impl Shard {
     /// Makes a shard without evictable keys report one, from before a command that may create it until the end of the
     /// tick. Otherwise another shard could find memory filled by that key, see nothing to evict, and refuse a write.
     fn expect_evictable(&mut self) {
-        let evictable = &self.shared.of(self.id).evictable;
+        let evictable = &self.env.shared.of(self.env.id).evictable;
         if evictable.load(Ordering::Relaxed) > 0 {
             return;
         }
@@ -167,7 +167,7 @@ impl Shard {
     pub(in crate::shard) fn has_filled_memory(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
         let waits =
-            grown > OVERSHOOT_BYTES as i64 && self.commands.get(next).flags.has(Flags::DENYOOM) && self.is_memory_full();
+            grown > OVERSHOOT_BYTES as i64 && self.env.commands.get(next).flags.has(Flags::DENYOOM) && self.is_memory_full();
         if waits {
             self.start_evicting();
         }
@@ -178,7 +178,7 @@ impl Shard {
     /// client pause: nothing is evicted then, writers already wait, and readers should not queue up after them.
     pub(in crate::shard) fn is_memory_full(&mut self) -> bool {
         if self.gates.full {
-            let limit = self.config.maxmemory as usize;
+            let limit = self.env.config.maxmemory as usize;
             let is_above = self.gates.memory_limit && self.counted_bytes() > limit.saturating_add(OVERSHOOT_BYTES);
             self.gates.full = is_above && !self.gates.paused && self.can_shrink();
         }
@@ -188,10 +188,10 @@ impl Shard {
     /// Returns whether this shard enforces `maxmemory`. A replica normally leaves that to its primary, and the node's
     /// own files are loaded in full.
     pub(in crate::shard) fn enforces_maxmemory(&self) -> bool {
-        self.config.maxmemory > 0
-            && match self.role() {
+        self.env.config.maxmemory > 0
+            && match self.env.role {
                 Role::Primary => true,
-                Role::Replica { .. } => !self.config.replica_ignore_maxmemory,
+                Role::Replica { .. } => !self.env.config.replica_ignore_maxmemory,
                 Role::Restoring => false,
             }
     }
@@ -199,21 +199,21 @@ impl Shard {
     /// Returns the bytes in use, excluding replica buffers and invalidations for evicted keys, which eviction would
     /// only increase.
     fn counted_bytes(&self) -> usize {
-        let uncounted = self.shared.uncounted_bytes.load(Ordering::Relaxed) + memory::uncounted_bytes();
+        let uncounted = self.env.shared.uncounted_bytes.load(Ordering::Relaxed) + memory::uncounted_bytes();
         memory::used_bytes().saturating_sub(uncounted)
     }
 
     /// Returns whether eviction is needed. Memory awaiting lazy freeing counts as free.
     fn above_limit(&self) -> bool {
         self.gates.memory_limit
-            && self.counted_bytes().saturating_sub(lazy_free::all_bytes()) > self.config.maxmemory as usize
+            && self.counted_bytes().saturating_sub(lazy_free::all_bytes()) > self.env.config.maxmemory as usize
     }
 
     /// Accumulates the sampled time above `maxmemory`, and returns the length of the current period above it. The limit
     /// is node-wide, so only the first shard counts.
     pub(in crate::shard) fn sample_time_above_limit(&mut self) -> Duration {
         let earlier = self.data.eviction.above_limit.take();
-        if self.id != 0 || !self.above_limit() {
+        if self.env.id != 0 || !self.above_limit() {
             return Duration::ZERO;
         }
         let now = Instant::now();
@@ -235,7 +235,7 @@ impl Shard {
             let locks = self.transactions.locks();
             let is_evictable =
                 |hash| locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
-            if self.data.keyspace.evict_one(&self.data.policy, self.now_ms, is_evictable).is_none() {
+            if self.data.keyspace.evict_one(&self.data.policy, self.env.now_ms, is_evictable).is_none() {
                 break;
             }
             evicted += 1;
@@ -246,18 +246,18 @@ impl Shard {
     /// Scales `entries` by this shard's share of all evictable keys, so that a skewed keyspace shrinks where it is
     /// largest. Returns at least 1, so that no shard grows while memory is above the limit.
     fn eviction_share(&self, entries: usize) -> usize {
-        let count = |shard: usize| self.shared.of(shard).evictable.load(Ordering::Relaxed);
-        let all: usize = (0..self.shards()).map(count).sum();
+        let count = |shard: usize| self.env.shared.of(shard).evictable.load(Ordering::Relaxed);
+        let all: usize = (0..self.env.shards()).map(count).sum();
         if all == 0 {
             return entries;
         }
-        let even = (all / self.shared.active_shards()).max(1);
-        (entries * count(self.id) / even).max(1)
+        let even = (all / self.env.shared.active_shards()).max(1);
+        (entries * count(self.env.id) / even).max(1)
     }
 
     /// Returns whether any shard has an evictable key or pending lazy frees.
     fn can_shrink(&self) -> bool {
-        (0..self.shards()).any(|shard| self.shared.of(shard).evictable.load(Ordering::Relaxed) > 0)
+        (0..self.env.shards()).any(|shard| self.env.shared.of(shard).evictable.load(Ordering::Relaxed) > 0)
     }
 
     /// Starts background eviction if memory is above the limit, even if no client sends a command.
@@ -272,7 +272,7 @@ impl Shard {
         if self.data.eviction.is_on {
             return;
         }
-        if let Some((core, tasks)) = self.executor() {
+        if let Some((core, tasks)) = self.env.executor() {
             self.data.eviction.is_on = true;
             tasks.spawn(evict_in_turns(core));
         }
@@ -316,28 +316,28 @@ impl Shard {
 
     /// Publishes this shard's number of evictable keys plus objects awaiting lazy freeing.
     fn publish_evictable(&mut self) {
-        self.data.eviction.published_ms = self.now_ms;
+        self.data.eviction.published_ms = self.env.now_ms;
         let keys = match self.data.policy.kind {
             PolicyKind::NoEviction => 0,
             kind => self.data.keyspace.evictable(kind.is_volatile()),
         };
-        self.shared.of(self.id).evictable.store(keys + self.pending_frees(), Ordering::Relaxed);
+        self.env.shared.of(self.env.id).evictable.store(keys + self.pending_frees(), Ordering::Relaxed);
     }
 
     /// Publishes this shard's evictable count and, if memory was above the limit, asks fuller shards to evict. Runs at
     /// the end of each tick while `maxmemory` is set.
     pub(in crate::shard) fn share_eviction(&mut self, io: &mut ShardIo) {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
-        if wanted || self.now_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS {
+        if wanted || self.env.now_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS {
             self.publish_evictable();
             self.sample_time_above_limit();
         }
         if !wanted {
             return;
         }
-        let count = |shard: usize| self.shared.of(shard).evictable.load(Ordering::Relaxed);
-        let own = count(self.id);
-        for shard in (0..self.shards()).filter(|shard| *shard != self.id && count(*shard) > own) {
+        let count = |shard: usize| self.env.shared.of(shard).evictable.load(Ordering::Relaxed);
+        let own = count(self.env.id);
+        for shard in (0..self.env.shards()).filter(|shard| *shard != self.env.id && count(*shard) > own) {
             io.post(shard, Message::Notice(Box::new(Notice::Evict)));
         }
     }

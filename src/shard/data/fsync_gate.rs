@@ -88,7 +88,7 @@ impl Shard {
     /// Records a finished command's writes, and returns whether its reply reveals data that is not on disk.
     #[inline(never)]
     pub(in crate::shard) fn reply_needs_fsync(&mut self, call: &Call, args: &Args<'_>, changed: bool) -> bool {
-        let below = self.shared.on_disk_below();
+        let below = self.env.shared.on_disk_below();
         let (unsaved, keyspace) = (&mut self.data.unsaved, &self.data.keyspace);
         unsaved.advance(below);
         let (open, saved) = (unsaved.open(), unsaved.saved);
@@ -108,9 +108,9 @@ impl Shard {
             Route::One(index) => look(call.hash.map_or_else(|| hash_of(index.into()), |hash| hash.hash)),
             Route::Many | Route::Blocking => {
                 // If the keys cannot be extracted, the command failed and revealed nothing.
-                let _ = keys::for_each_key(self.commands.get(call.id), args, |index| look(hash_of(index)));
+                let _ = keys::for_each_key(self.env.commands.get(call.id), args, |index| look(hash_of(index)));
             }
-            Route::Keyless => needs_fsync = self.commands.get(call.id).may_reveal_data(),
+            Route::Keyless => needs_fsync = self.env.commands.get(call.id).may_reveal_data(),
         }
         needs_fsync
     }
@@ -124,7 +124,7 @@ impl Shard {
 
     /// Returns whether keys lent to another shard may have writes that are not on disk.
     pub(in crate::shard) fn lends_unsaved(&mut self, claims: &Claims) -> bool {
-        let (below, unsaved) = (self.shared.on_disk_below(), &mut self.data.unsaved);
+        let (below, unsaved) = (self.env.shared.on_disk_below(), &mut self.data.unsaved);
         unsaved.advance(below);
         let saved = unsaved.saved;
         unsaved.elsewhere > below
@@ -143,7 +143,7 @@ impl Shard {
     /// Records that another shard wrote keys that are here now, in a batch that is already numbered.
     pub(in crate::shard) fn note_written_elsewhere(&mut self) {
         if self.gates.unsaved {
-            self.data.unsaved.elsewhere = self.shared.sequencer.next();
+            self.data.unsaved.elsewhere = self.env.shared.sequencer.next();
         }
     }
 
@@ -156,7 +156,7 @@ impl Shard {
 
     /// Takes the output that may be sent to a client now.
     pub(in crate::shard) fn take_saved_output(&mut self, client: &mut Client) -> Option<Out> {
-        let (output, shared) = (&mut client.output, &self.shared);
+        let (output, shared) = (&mut client.output, &self.env.shared);
         if let Some(unsaved) = &output.awaiting_fsync {
             let is_saved = unsaved.0 <= shared.on_disk_below();
             return output.awaiting_fsync.take_if(|_| is_saved).map(|unsaved| unsaved.1);
@@ -166,8 +166,8 @@ impl Shard {
             return Some(out);
         }
         // Every batch that the output can reveal is already closed, on any shard.
-        let number = self.shared.sequencer.next();
-        shared.awaits_disk(self.id);
+        let number = self.env.shared.sequencer.next();
+        shared.awaits_disk(self.env.id);
         if number <= shared.on_disk_below() {
             return Some(out);
         }
@@ -179,7 +179,7 @@ impl Shard {
     /// Releases the replies whose writes have reached the disk.
     pub(in crate::shard) fn release_saved(&mut self) {
         loop {
-            let below = self.shared.on_disk_below();
+            let below = self.env.shared.on_disk_below();
             self.data.unsaved.advance(below);
             while let Some((number, socket)) = self.data.unsaved.waiting.front().copied()
                 && number <= below
@@ -190,8 +190,8 @@ impl Shard {
             if self.data.unsaved.waiting.is_empty() {
                 return self.set_gates();
             }
-            self.shared.awaits_disk(self.id);
-            if self.shared.on_disk_below() == below {
+            self.env.shared.awaits_disk(self.env.id);
+            if self.env.shared.on_disk_below() == below {
                 return;
             }
         }

@@ -19,7 +19,7 @@ impl Shard {
         !self.transactions.watches().is_empty()
             || self.caching.watches_keys()
             || !self.transactions.waiters().is_empty()
-            || self.config.notify_keyspace_events.any()
+            || self.env.config.notify_keyspace_events.any()
     }
 
     /// Processes the recorded changes to this shard's keys. `author` is the client that made them; expiry and eviction

@@ -89,12 +89,12 @@ impl Shard {
     /// Records the deadlines of the keys that a client has just written on this replica.
     #[cold]
     pub(in crate::shard) fn note_own_expiries(&mut self, call: &Call, args: &Args<'_>) {
-        for_each_claim(self.commands.get(call.id), args, call.database, |db, key, changes| {
+        for_each_claim(self.env.commands.get(call.id), args, call.database, |db, key, changes| {
             if !changes || db >= self.data.keyspace.databases() {
                 return;
             }
             let name = KeyId::new(db, self.data.keyspace.hasher().hash(key));
-            let at_ms = self.data.view(db, self.now_ms, call.visiting).expire_at_ms(key).flatten();
+            let at_ms = self.data.view(db, self.env.now_ms, call.visiting).expire_at_ms(key).flatten();
             self.data.own_expiries.unsent.push((name, at_ms));
         });
     }
@@ -102,7 +102,7 @@ impl Shard {
     /// Sends the recorded deadlines to the shards that own the keys.
     pub(in crate::shard) fn send_own_expiries(&mut self, io: &mut ShardIo) {
         for (name, at_ms) in std::mem::take(&mut self.data.own_expiries.unsent) {
-            self.notify(io, self.slots.shard_of(name.slot), Notice::OwnExpiry { name, at_ms });
+            self.notify(io, self.env.slots.shard_of(name.slot), Notice::OwnExpiry { name, at_ms });
         }
     }
 

@@ -25,7 +25,7 @@ use crate::rdb::{Compression, SplitMode};
 use crate::runtime::task::{Receiver, Sender};
 use crate::runtime::{Core, REPLICATION};
 use crate::shard::control::Control;
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::{send_to_control, Message, Shard, ShardIo};
 use crate::snapshot::{Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
@@ -112,7 +112,7 @@ async fn send(core: Rc<Core<Shard>>, id: u64) {
 impl Shard {
     /// Starts sending a snapshot of the data as of this moment (the cut). The caller holds all locks.
     pub fn begin_snapshot(&mut self, id: u64, format: SnapshotFormat) {
-        let Some((core, tasks)) = self.executor() else {
+        let Some((core, tasks)) = self.env.executor() else {
             return; // the executor is stopping
         };
         if self.data.snapshots.aborted.is_some_and(|aborted| id <= aborted) {
@@ -120,17 +120,17 @@ impl Shard {
         }
         self.end_snapshot();
         let (compression, pieces, encoder) = match format {
-            SnapshotFormat::Rdb => (Compression::from_directive(self.config.rdbcompression), SplitMode::Whole, None),
+            SnapshotFormat::Rdb => (Compression::from_directive(self.env.config.rdbcompression), SplitMode::Whole, None),
             SnapshotFormat::Frames => (Compression::None, SplitMode::Parts, Some(FrameEncoder::new())),
         };
-        self.data.keyspace.begin_snapshot(compression, pieces, &self.data.policy, self.now_ms);
+        self.data.keyspace.begin_snapshot(compression, pieces, &self.data.policy, self.env.now_ms);
         self.data.snapshots.sending = Some(Sending {
             id,
             encoder,
             unacknowledged: 0,
-            started_ms: self.now_ms,
+            started_ms: self.env.now_ms,
             keys: self.key_count() as u64,
-            granted_ms: self.now_ms,
+            granted_ms: self.env.now_ms,
             waiting: None,
             counted: SnapshotStats::default(),
         });
@@ -139,7 +139,7 @@ impl Shard {
 
     /// Returns `bytes` of credit to a snapshot after the consumer has processed them.
     pub fn grant_snapshot(&mut self, id: u64, bytes: usize) {
-        let now_ms = self.now_ms;
+        let now_ms = self.env.now_ms;
         let Some(sending) = self.data.snapshots.sending.as_mut().filter(|sending| sending.id == id) else {
             return; // already complete, or aborted
         };
@@ -167,7 +167,7 @@ impl Shard {
             return Turn::Over;
         };
         if sending.unacknowledged >= CREDIT_BYTES {
-            let Some(core) = self.core.upgrade() else { return Turn::Over };
+            let Some(core) = self.env.core.upgrade() else { return Turn::Over };
             let (sender, receiver) = core.tasks.oneshot();
             sending.waiting = Some(sender);
             return Turn::Wait(receiver);
@@ -180,15 +180,15 @@ impl Shard {
                     (_, Some(chunk)) => chunk,
                     (Walk::More, None) => return self.next_turn(),
                     (Walk::Done, None) => {
-                        self.data.snapshots.last_took_ms = Some(self.now_ms.saturating_sub(sending.started_ms));
-                        self.post_chunk(io, Chunk { last: true, ..empty(id, self.id) });
+                        self.data.snapshots.last_took_ms = Some(self.env.now_ms.saturating_sub(sending.started_ms));
+                        self.post_chunk(io, Chunk { last: true, ..empty(id, self.env.id) });
                         self.end_snapshot();
                         return Turn::Over;
                     }
                 }
             }
         };
-        let delay = key_delay(self.config.rdb_key_save_delay, chunk.records, self.shards());
+        let delay = key_delay(self.env.config.rdb_key_save_delay, chunk.records, self.env.shards());
         self.send_chunk(io, chunk);
         self.count_snapshot();
         if self.gates.log_backpressure {
@@ -206,7 +206,7 @@ impl Shard {
     }
 
     fn send_chunk(&mut self, io: &mut ShardIo, chunk: SnapshotChunk) {
-        let shard = self.id;
+        let shard = self.env.id;
         let Some(sending) = &mut self.data.snapshots.sending else { return };
         let SnapshotChunk { db, records, slots, open, bytes } = chunk;
         let data = match &mut sending.encoder {
@@ -249,7 +249,7 @@ impl Shard {
             return;
         }
         let queued = self.data.keyspace.queued_bytes();
-        let limit = self.config.client_output_buffer_limit.replica.hard_bytes / self.shared.active_shards() as u64;
+        let limit = self.env.config.client_output_buffer_limit.replica.hard_bytes / self.env.shared.active_shards() as u64;
         if limit > 0 && queued as u64 > limit {
             self.abandon_snapshot(io);
         } else if self.snapshot_holds_writers() {
@@ -260,14 +260,14 @@ impl Shard {
     /// Returns whether throttled writers must keep waiting for the snapshot.
     pub(super) fn snapshot_holds_writers(&self) -> bool {
         let Some(sending) = &self.data.snapshots.sending else { return false };
-        let patient = self.now_ms.saturating_sub(sending.granted_ms) < CONSUMER_STALL_MS;
+        let patient = self.env.now_ms.saturating_sub(sending.granted_ms) < CONSUMER_STALL_MS;
         patient && self.data.keyspace.queued_bytes() >= BACKLOG_BYTES - BACKLOG_BYTES / 8
     }
 
     /// Returns the progress of the running snapshot.
     pub(in crate::shard) fn snapshot_info(&self) -> Option<SnapshotInfo> {
         let sending = self.data.snapshots.sending.as_ref()?;
-        let running_s = self.now_ms.saturating_sub(sending.started_ms) / 1000;
+        let running_s = self.env.now_ms.saturating_sub(sending.started_ms) / 1000;
         Some(SnapshotInfo { running_s, keys_written: self.data.keyspace.snapshot_stats().keys, keys: sending.keys })
     }
 
@@ -284,7 +284,7 @@ impl Shard {
              Replicas will request a new one; raise the limit if they receive snapshots slowly."
         );
         self.abort_snapshot(id);
-        self.send_to_control(io, Control::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
+        send_to_control(io, Control::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
     }
 }
 

@@ -121,14 +121,14 @@ impl Shard {
 
     fn send_log(&mut self, io: &mut ShardIo) {
         self.data.log_removals();
-        let Some(batch) = self.data.log.close(&self.shared.sequencer) else { return };
+        let Some(batch) = self.data.log.close(&self.env.shared.sequencer) else { return };
         self.note_closed(batch.number);
         self.metrics.stats.counters.journal_batches += 1;
         self.metrics.stats.counters.journal_bytes += batch.bytes.len() as u64;
         io.post(REPLICATION, Message::Log(batch));
         // Send the batch before the replies, so that replicas get the write before its client can read from them.
         io.flush_messages();
-        if self.shared.sequencer.must_pause_writers() {
+        if self.env.shared.sequencer.must_pause_writers() {
             self.gates.log_backpressure = true;
         }
     }
@@ -136,7 +136,7 @@ impl Shard {
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
     pub(in crate::shard) fn is_log_behind(&mut self) -> bool {
         if self.gates.log_backpressure {
-            self.gates.log_backpressure = self.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
+            self.gates.log_backpressure = self.env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
         }
         self.gates.log_backpressure
     }

@@ -85,8 +85,8 @@ impl Shard {
             client.paused_by.add(PauseReason::BARRIER);
             return Step::Wait;
         }
-        let mut plan = Plan::new(&self.slots, client.socket);
-        plan.command(&self.data.keyspace, self.commands.get(call.id), args, call.database);
+        let mut plan = Plan::new(&self.env.slots, client.socket);
+        plan.command(&self.data.keyspace, self.env.commands.get(call.id), args, call.database);
         let batch = self.batch_of(client, call, 0, args);
         self.start_transaction(io, client, plan, batch);
         Step::Done
@@ -103,10 +103,10 @@ impl Shard {
     /// Queues a command until its locked keys on this shard are free.
     #[cold]
     pub(in crate::shard) fn defer_here(&mut self, client: &mut Client, call: &Call, args: &Args<'_>) {
-        let sequence = client.output.replies.wait(self.id, client.output.muted);
+        let sequence = client.output.replies.wait(self.env.id, client.output.muted);
         let batch = self.batch_of(client, call, sequence, args);
         client.output.replies.add_request_bytes(batch.held_bytes());
-        self.defer(self.id, batch);
+        self.defer(self.env.id, batch);
         client.limit_replies();
     }
 
@@ -115,7 +115,7 @@ impl Shard {
     pub(in crate::shard) fn defer(&mut self, from: usize, batch: Box<Batch>) {
         let mut claims = Claims::new();
         for request in &batch.requests {
-            let command = self.commands.get(request.command);
+            let command = self.env.commands.get(request.command);
             for_each_lock(command, &batch.args(request), self.data.keyspace.hasher(), |key, mode| {
                 claims.add(key, mode)
             });
@@ -146,7 +146,7 @@ impl Shard {
     /// Builds the call for a batched request. Returns `None` if it is not a data command, which never happens in a
     /// batch.
     pub(in crate::shard) fn call_of(&self, request: &Request, visiting: bool) -> Option<Call> {
-        let Handler::Data(handler) = self.commands.get(request.command).handler else { return None };
+        let Handler::Data(handler) = self.env.commands.get(request.command).handler else { return None };
         let Origin { database, proto, touches, tracks, from_primary: applied, routing, .. } = request.origin;
         Some(Call {
             id: request.command,
@@ -267,7 +267,7 @@ impl Shard {
 
     /// Returns an executed batch to the shard that sent it.
     pub(in crate::shard) fn answer_batch(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        if from == self.id {
+        if from == self.env.id {
             self.deliver_replies(io, batch);
         } else {
             io.post(from, Message::Replies(batch));
@@ -352,8 +352,8 @@ impl Shard {
             client.output.replies.first_awaited().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
         };
         let before = std::mem::replace(&mut client.output.held_back, kept);
-        let (here, socket) = (self.id, client.socket);
-        for shard in (0..self.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard)) {
+        let (here, socket) = (self.env.id, client.socket);
+        for shard in (0..self.env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard)) {
             self.notify(
                 io,
                 shard,
@@ -371,13 +371,13 @@ impl Shard {
     }
 
     fn is_outbox_full(&self, io: &ShardIo) -> bool {
-        (0..self.shards()).any(|core| io.outbox_len(core) > OUTBOX_BATCHES)
+        (0..self.env.shards()).any(|core| io.outbox_len(core) > OUTBOX_BATCHES)
     }
 
     /// Returns whether remote commands may run, which requires room for their keyspace events and log entries.
     #[inline]
     pub(in crate::shard) fn may_run_remote_commands(&self, io: &ShardIo) -> bool {
-        let publishes = self.config.notify_keyspace_events.any();
+        let publishes = self.env.config.notify_keyspace_events.any();
         !(self.gates.log_backpressure || publishes && self.is_outbox_full(io))
     }
 

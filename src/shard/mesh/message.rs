@@ -26,7 +26,7 @@ use crate::journal::log::LogBatch;
 use crate::net::Endpoints;
 use crate::pubsub::{Change, Kind};
 use crate::resp::{Out, OwnedArgs};
-use crate::runtime::{Detached, ExecutorId, SocketId};
+use crate::runtime::{Detached, ExecutorId, REPLICATION, SocketId};
 use crate::session::batch::Batch;
 use crate::snapshot::Chunk;
 use crate::tracking::{Reader, Settings, Tracker};
@@ -89,6 +89,11 @@ pub enum Message {
 
 // Each pair of executors has two mailboxes of a thousand messages.
 const _: () = assert!(size_of::<Message>() <= 32);
+
+/// Sends a request or a report to the control executor.
+pub fn send_to_control(io: &mut ShardIo, request: Control) {
+    io.post(REPLICATION, Message::Control(Box::new(request)));
+}
 
 impl Message {
     pub fn order(order: Order) -> Message {
@@ -246,7 +251,7 @@ impl Shard {
 
     /// Sends a notice to a shard. A notice to this shard is handled at once.
     pub(in crate::shard) fn notify(&mut self, io: &mut ShardIo, core: ExecutorId, notice: Notice) {
-        if core == self.id {
+        if core == self.env.id {
             self.on_notice(io, core, notice);
         } else {
             io.post(core, Message::Notice(Box::new(notice)));
@@ -255,6 +260,6 @@ impl Shard {
 
     /// Sends a notice to every shard, including this one.
     pub(in crate::shard) fn notify_all(&mut self, io: &mut ShardIo, notice: impl Fn() -> Notice) {
-        (0..self.shards()).for_each(|core| self.notify(io, core, notice()));
+        (0..self.env.shards()).for_each(|core| self.notify(io, core, notice()));
     }
 }

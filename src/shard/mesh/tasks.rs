@@ -16,7 +16,7 @@ use crate::shard::control::Control;
 use crate::shard::data::key_changes::Author;
 use super::message::Job;
 use crate::shard::transactions::cross_shard::Work;
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::{send_to_control, Message, Shard, ShardIo};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
@@ -26,7 +26,7 @@ use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::runtime::task::Sender;
-use crate::runtime::{Core, REPLICATION, SocketId};
+use crate::runtime::{Core, SocketId};
 use crate::session::Routing;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
@@ -102,14 +102,14 @@ impl Call {
 
     /// Returns the number of shards.
     pub fn shards(&self) -> usize {
-        self.here(|shard, _| shard.shards())
+        self.here(|shard, _| shard.env.shards())
     }
 
     /// Returns the slot map, which stays valid until the call ends.
     pub fn slots(&self) -> SlotMap {
         self.here(|shard, _| {
             shard.slot_moves.routed_calls += usize::from(!self.is_routed.replace(true));
-            shard.slots.clone()
+            shard.env.slots.clone()
         })
     }
 
@@ -260,9 +260,9 @@ where
 {
     let answer = core.with(|shard, io| {
         let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
-        let answer = Answer { shard: shard.id, token: shard.questions.insert(sender), of: PhantomData };
+        let answer = Answer { shard: shard.env.id, token: shard.questions.insert(sender), of: PhantomData };
         let job: Job = Box::new(move |shard, io| f(shard, io, answer));
-        if to == shard.id {
+        if to == shard.env.id {
             job(shard, io)
         } else {
             io.post(to, Message::Question(job))
@@ -280,7 +280,7 @@ where
     F: FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
 {
     question(core, to, |shard, _, answer| {
-        let Some((core, tasks)) = shard.executor() else { return };
+        let Some((core, tasks)) = shard.env.executor() else { return };
         tasks.spawn(async move {
             let value = work(core.clone()).await;
             core.with(|shard, io| answer.send_from_shard(shard, io, value));
@@ -295,8 +295,8 @@ pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
 ) -> impl Future<Output = Option<R>> + use<R, F> {
     let answer = core.with(|shard, io| {
         let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
-        let answer = Answer { shard: shard.id, token: shard.questions.insert(sender), of: PhantomData };
-        shard.send_to_control(io, question(answer));
+        let answer = Answer { shard: shard.env.id, token: shard.questions.insert(sender), of: PhantomData };
+        send_to_control(io, question(answer));
         receiver
     });
     async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
@@ -316,7 +316,7 @@ impl<R: Send + 'static> Answer<R> {
 
     /// Answers from a shard. If that shard asked the question, delivers directly, since no executor posts to itself.
     fn send_from_shard(self, shard: &mut Shard, io: &mut ShardIo, value: R) {
-        if self.shard == shard.id {
+        if self.shard == shard.env.id {
             shard.on_answer(self.token, Box::new(value));
         } else {
             self.send(io, value);
@@ -329,7 +329,7 @@ pub async fn on_all<R: Send + 'static>(
     core: &Rc<Core<Shard>>,
     f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
 ) -> Vec<R> {
-    let shards = core.with(|shard, _| shard.shards());
+    let shards = core.with(|shard, _| shard.env.shards());
     let questions: Vec<_> = (0..shards).map(|shard| ask(core, shard, f.clone())).collect();
     let mut answers = Vec::with_capacity(shards);
     for question in questions {
@@ -358,10 +358,10 @@ impl Shard {
             return f(self, io);
         }
         self.data.keyspace.set_expiry_mode(ExpiryMode::Hidden);
-        let real_ms = self.now_ms;
-        self.now_ms = now_ms.unwrap_or(real_ms);
+        let real_ms = self.env.now_ms;
+        self.env.now_ms = now_ms.unwrap_or(real_ms);
         let result = f(self, io);
-        self.now_ms = real_ms;
+        self.env.now_ms = real_ms;
         self.reset_expiry_mode();
         result
     }
@@ -371,10 +371,6 @@ impl Shard {
         if let Some(question) = self.questions.try_remove(token) {
             question.send(value);
         }
-    }
-
-    pub fn send_to_control(&self, io: &mut ShardIo, what: Control) {
-        io.post(REPLICATION, Message::Control(Box::new(what)));
     }
 
     /// Starts a task for a command. `work` produces the reply, and the client is paused until then.
@@ -387,7 +383,7 @@ impl Shard {
     ) where
         F: Future<Output = Result<Out, Error>> + 'static,
     {
-        let Some((core, tasks)) = self.executor() else {
+        let Some((core, tasks)) = self.env.executor() else {
             return; // the executor is stopping
         };
         debug_assert!(
@@ -406,9 +402,9 @@ impl Shard {
             routing: client.routing,
             client_id: client.id,
             socket: client.socket,
-            sender: (self.id, client.socket),
+            sender: (self.env.id, client.socket),
             locked: client.session.modes.in_block,
-            traits: if client.session.modes.from_primary { CombinedFlags::default() } else { CombinedFlags::of(self.commands.get(id)) },
+            traits: if client.session.modes.from_primary { CombinedFlags::default() } else { CombinedFlags::of(self.env.commands.get(id)) },
             is_routed: Cell::new(false),
             script_now_ms: None,
             script_log: Cell::new(None),
@@ -443,7 +439,7 @@ impl Shard {
                 shard.observe(client, id, &call.args(), nanoseconds, reply_bytes);
             }
             let in_block = client.session.modes.in_block;
-            client.output.reply_needs_fsync |= shard.gates.unsaved && shard.commands.get(id).may_reveal_data();
+            client.output.reply_needs_fsync |= shard.gates.unsaved && shard.env.commands.get(id).may_reveal_data();
             if !client.output.muted {
                 shard.clients.ensure_output_buffer(client);
                 match &outcome {

@@ -159,7 +159,7 @@ impl Shard {
         let client = &mut connection.client;
         let (began, is_heavy) = (self.metrics.command_began(), client.is_heavy());
         if client.output.replies.is_empty() && client.output.ready.is_empty() {
-            client.output.pipeline_began_ms = Some(self.now_ms);
+            client.output.pipeline_began_ms = Some(self.env.now_ms);
         } else if !is_heavy {
             client.output.pipeline_began_ms = None;
         }
@@ -278,8 +278,8 @@ impl Shard {
     fn request_limits(&self, client: &Client) -> Limits {
         Limits {
             // Accept any length that the primary has accepted.
-            max_bulk_bytes: if client.session.modes.from_primary { MAX_STRING_BYTES } else { self.config.max_bulk_bytes() },
-            max_inline_bytes: self.config.proto_inline_max_size as usize,
+            max_bulk_bytes: if client.session.modes.from_primary { MAX_STRING_BYTES } else { self.env.config.max_bulk_bytes() },
+            max_inline_bytes: self.env.config.proto_inline_max_size as usize,
             authenticated: client.session.is_authenticated(),
             ..Limits::default()
         }
@@ -301,13 +301,13 @@ impl Shard {
         known: Known,
     ) -> Step {
         let resolved = match known.command {
-            Some(id) => self.commands.check(id, args),
-            None => self.commands.resolve(args),
+            Some(id) => self.env.commands.check(id, args),
+            None => self.env.commands.resolve(args),
         };
         let (id, command) = match resolved {
             Ok(resolved) => resolved,
             Err(error) => {
-                let known = self.commands.lookup(args);
+                let known = self.env.commands.lookup(args);
                 if known.is_none() && is_http(args) {
                     self.abort_http(client);
                     return Step::Done;
@@ -401,23 +401,23 @@ impl Shard {
 
     #[inline]
     fn place(&mut self, id: CommandId, args: &Args<'_>, slot: Option<u16>) -> Location {
-        let slots = &self.slots;
+        let slots = &self.env.slots;
         if slots.shard_count() == 1 {
             return if matches!(self.dispatch.route(id), Route::Blocking) { Location::Blocks } else { Location::Here };
         }
-        let at = |shard: usize| if shard == self.id { Location::Here } else { Location::There(shard) };
+        let at = |shard: usize| if shard == self.env.id { Location::Here } else { Location::There(shard) };
         match self.dispatch.route(id) {
             Route::Keyless => Location::Here,
             Route::One(index) => {
                 let slot = slot.unwrap_or_else(|| slots::slot_of(args.get(index.into())));
                 at(slots.shard_of(slot))
             }
-            Route::Many if uses_pattern_keys(self.commands.get(id).name, args) => Location::Elsewhere,
+            Route::Many if uses_pattern_keys(self.env.commands.get(id).name, args) => Location::Elsewhere,
             route @ (Route::Many | Route::Blocking) => {
                 let mut first = None;
                 let (mut several, mut first_slot, mut several_slots) = (false, None, false);
-                let has_all = slots.owns_all_slots(self.id);
-                let found = keys::for_each_key(self.commands.get(id), args, |index| {
+                let has_all = slots.owns_all_slots(self.env.id);
+                let found = keys::for_each_key(self.env.commands.get(id), args, |index| {
                     if has_all && several_slots {
                         return;
                     }
@@ -459,16 +459,16 @@ impl Shard {
         client.output.overflowed |= response.too_large && !client.output.muted;
         client.output.reply_needs_fsync |= response.reply_needs_fsync;
         if call.visiting {
-            self.invalidate_borrowed(Some((self.id, client.socket)));
+            self.invalidate_borrowed(Some((self.env.id, client.socket)));
         }
         if !self.data.keyspace.changes.is_empty() {
-            self.process_key_changes(io, Some((self.id, client.socket)));
+            self.process_key_changes(io, Some((self.env.id, client.socket)));
             self.flush_deferred_pushes(client);
             self.apply_backpressure(io, client);
         }
         if call.tracks {
             let sequence = client.output.replies.next_sequence().wrapping_sub(1);
-            self.remember_reads(io, call, args, Reader::new(self.id, client.socket, sequence));
+            self.remember_reads(io, call, args, Reader::new(self.env.id, client.socket, sequence));
         }
         response
     }
@@ -485,8 +485,8 @@ impl Shard {
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
         // Keys never expire for commands from the primary, even for reads that cache state in a value. A client's
         // write, on a writable replica or one that a pause came too late for, expires keys normally.
-        let expiry_suspended = self.role().is_replica() || self.gates.paused;
-        let overrides_expiry_mode = expiry_suspended && (applied || self.commands.get(id).flags.has(Flags::WRITE));
+        let expiry_suspended = self.env.role.is_replica() || self.gates.paused;
+        let overrides_expiry_mode = expiry_suspended && (applied || self.env.commands.get(id).flags.has(Flags::WRITE));
         if overrides_expiry_mode {
             let mode = if applied { ExpiryMode::Ignored } else { ExpiryMode::Own };
             self.data.keyspace.set_expiry_mode(mode);
@@ -494,12 +494,12 @@ impl Shard {
         let (outcome, changed) = match refused {
             Ok(()) => {
                 let route = self.dispatch.route(id);
-                self.data.run(call, route, args, Writer::new(out, proto).with_limit(max_bytes), self.now_ms)
+                self.data.run(call, route, args, Writer::new(out, proto).with_limit(max_bytes), self.env.now_ms)
             }
             Err(error) => (Err(error), false),
         };
         if overrides_expiry_mode {
-            if changed && !applied && self.role().is_replica() {
+            if changed && !applied && self.env.role.is_replica() {
                 self.note_own_expiries(call, args);
             }
             self.reset_expiry_mode();
@@ -535,7 +535,7 @@ impl Shard {
     /// Whether a command counts as an access to its keys.
     #[inline]
     pub(in crate::shard) fn touches(&self, client: &Client, id: CommandId) -> bool {
-        !client.session.no_touch || self.commands.get(id).name == "touch"
+        !client.session.no_touch || self.env.commands.get(id).name == "touch"
     }
 
     // Replies

@@ -122,7 +122,7 @@ impl Shard {
 
     /// Whether heavy work that arrives now need not wait for the end of the tick.
     pub(in crate::shard) fn may_run_heavy(&self) -> bool {
-        self.has_slice_left() && !self.has_heavy_work() && !self.fairness.has_light_clients(self.now_ms)
+        self.has_slice_left() && !self.has_heavy_work() && !self.fairness.has_light_clients(self.env.now_ms)
     }
 
     #[inline]

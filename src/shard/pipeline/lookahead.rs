@@ -100,7 +100,7 @@ impl Shard {
         ahead.hashes.clear();
         for command in &mut ahead.commands[..ahead.count] {
             let args = command.parser.args(&bytes[command.start..]);
-            let Some(id) = self.commands.lookup(&args) else { continue };
+            let Some(id) = self.env.commands.lookup(&args) else { continue };
             command.known.command = Some(id);
             if let Route::One(index) = self.dispatch.route(id)
                 && let Some(key) = args.opt(index.into())

@@ -219,7 +219,7 @@ impl Shard {
         nanoseconds: u64,
         reply_bytes: usize,
     ) {
-        let command = self.commands.get(id);
+        let command = self.env.commands.get(id);
         let sampled_us = self.metrics.renew_budget();
         if sampled_us > 0 {
             self.sample(client, command, args, sampled_us);
@@ -228,7 +228,7 @@ impl Shard {
             return;
         }
         let flags = command.flags;
-        let now_s = self.now_ms / 1000;
+        let now_s = self.env.now_ms / 1000;
         let (request_bytes, reply_bytes) = (args.request_bytes() as u64, reply_bytes as u64);
         let measured =
             [(Kind::Slow, nanoseconds / 1000), (Kind::LargeRequest, request_bytes), (Kind::LargeReply, reply_bytes)];
@@ -260,7 +260,7 @@ impl Shard {
             self.metrics.heat.push((slot, sampled_us));
         }
         client.placement.sampled_us.update(|us| us.saturating_add(sampled_us));
-        client.placement.affinity.update(|affinity| affinity.with_sample(self.slots.shard_of(slot)));
+        client.placement.affinity.update(|affinity| affinity.with_sample(self.env.slots.shard_of(slot)));
     }
 
     /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command
@@ -276,7 +276,7 @@ impl Shard {
     #[cold]
     pub(in crate::shard) fn count_applied_for_slot(&mut self, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
         let usage = Usage { nanoseconds, bytes_in: args.request_bytes() as u64, bytes_out: 0 };
-        self.count_for_slot(self.commands.get(id), args, usage);
+        self.count_for_slot(self.env.commands.get(id), args, usage);
     }
 
     /// Adds a command's usage to its slot. Replication traffic is estimated from the request size, because measuring it
@@ -284,7 +284,7 @@ impl Shard {
     fn count_for_slot(&mut self, command: &Command, args: &Args<'_>, mut usage: Usage) {
         let Some(slot) = first_slot(command, args) else { return };
         if command.flags.has(Flags::WRITE) {
-            usage.bytes_out += usage.bytes_in * self.shared.replicas.load(Ordering::Relaxed) as u64;
+            usage.bytes_out += usage.bytes_in * self.env.shared.replicas.load(Ordering::Relaxed) as u64;
         }
         self.metrics.slots.add(slot, usage);
     }

@@ -98,13 +98,13 @@ impl Shard {
         args: &Args<'_>,
     ) -> Out {
         let mut line = Out::default();
-        let shown = RedactedArgs::of(Some(self.commands.get(id)), args);
+        let shown = RedactedArgs::of(Some(self.env.commands.get(id)), args);
         monitor::write_line(&mut line.buf, clock::unix_us(), database, source, &shown);
         line
     }
 
     pub(in crate::shard) fn send_to_monitors(&mut self, io: &mut ShardIo, line: &Out) {
-        for shard in 0..self.shards() {
+        for shard in 0..self.env.shards() {
             if self.monitors.everywhere[shard] > 0 {
                 self.notify(io, shard, Notice::MonitorLine(Out::from(line.buf.clone())));
             }
@@ -131,7 +131,7 @@ impl Shard {
         }
         self.clients.ensure_output_buffer(client);
         // A slow monitor cannot pause the clients that it watches, so its output always has a limit.
-        let limit = match self.config.client_output_buffer_limit.normal.hard_bytes {
+        let limit = match self.env.config.client_output_buffer_limit.normal.hard_bytes {
             0 => OUTPUT_PAUSE_BYTES as u64,
             limit => limit,
         };

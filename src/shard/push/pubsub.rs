@@ -226,9 +226,9 @@ impl Shard {
     /// Writes a message to this shard's subscribers and returns their number. Leaves every shard's subscriber count in
     /// `reach`.
     fn publish_here(&mut self, kind: Kind, channel: &[u8], payload: Payload<'_>) -> u32 {
-        let Shard { pubsub, clients, config, .. } = self;
+        let Shard { pubsub, clients, env, .. } = self;
         let PubSub { registry, reach, encoded, deferred: kept, pushed, pushed_this_tick: pushes, .. } = pubsub;
-        let limit = config.client_output_buffer_limit.pubsub.hard_bytes;
+        let limit = env.config.client_output_buffer_limit.pubsub.hard_bytes;
         let mut receivers = 0;
         reach.fill(0);
         registry.for_each_match(kind, channel, |pattern, topic| {
@@ -283,7 +283,7 @@ impl Shard {
     ) -> usize {
         let mut cores = 0;
         for core in 0..self.pubsub.reach.len() {
-            if core == self.id || self.pubsub.reach[core] == 0 {
+            if core == self.env.id || self.pubsub.reach[core] == 0 {
                 continue;
             }
             cores += 1;
@@ -298,7 +298,7 @@ impl Shard {
     }
 
     fn reaches_others(&self) -> bool {
-        self.pubsub.reach.iter().enumerate().any(|(core, count)| core != self.id && *count > 0)
+        self.pubsub.reach.iter().enumerate().any(|(core, count)| core != self.env.id && *count > 0)
     }
 
     /// Runs PUBLISH or SPUBLISH. Replies at once if no other shard has a subscriber, otherwise when those shards have
@@ -328,7 +328,7 @@ impl Shard {
         let payload = shared.as_ref().map_or(Payload::small(args.get(2)), Payload::shared);
         let receivers = i64::from(self.publish_here(kind, channel, payload));
         if self.reaches_others() {
-            let sequence = client.output.replies.wait_for_publish(self.id, client.output.muted);
+            let sequence = client.output.replies.wait_for_publish(self.env.id, client.output.muted);
             client.output.replies.add_request_bytes(args.get(2).len());
             let waiting = PendingPublish { socket: client.socket, sequence, receivers, pending_shards: 0 };
             let ticket = self.pubsub.waiting.insert(waiting);
@@ -366,7 +366,7 @@ impl Shard {
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
         let receivers = i64::from(self.publish_here(kind, channel, payload));
         self.publish_elsewhere(io, kind, channel, payload, None);
-        let others = self.pubsub.reach.iter().enumerate().filter(|(core, _)| *core != self.id);
+        let others = self.pubsub.reach.iter().enumerate().filter(|(core, _)| *core != self.env.id);
         receivers + others.map(|(_, count)| i64::from(*count)).sum::<i64>()
     }
 
@@ -379,7 +379,7 @@ impl Shard {
         name: &str,
         key: &[u8],
     ) {
-        let wanted = self.config.notify_keyspace_events;
+        let wanted = self.env.config.notify_keyspace_events;
         if !wanted.has(class) || self.pubsub.registry.is_empty() {
             return;
         }
@@ -426,7 +426,7 @@ impl Shard {
     /// Sends a client an out-of-band message.
     pub(in crate::shard) fn push_message(&mut self, client: &mut Client, message: &Out) {
         self.clients.ensure_output_buffer(client);
-        if client.push(message, self.config.client_output_buffer_limit.pubsub.hard_bytes) {
+        if client.push(message, self.env.config.client_output_buffer_limit.pubsub.hard_bytes) {
             self.clients.flush_later([client.socket]);
         }
     }

@@ -84,7 +84,7 @@ pub struct NodeState {
 pub(in crate::shard) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<PendingShards>, String> {
     let (reply, started) = mpsc::channel();
     let config = Arc::new(config.clone());
-    core.with(|shard, io| shard.shared.starter.send(Request::Start { config, members: io.members(), reply }))
+    core.with(|shard, io| shard.env.shared.starter.send(Request::Start { config, members: io.members(), reply }))
         .map_err(|_| SHUTTING_DOWN_MESSAGE)?;
     loop {
         match started.try_recv() {
@@ -98,12 +98,12 @@ pub(in crate::shard) async fn start(core: &Core<Shard>, config: &Config) -> Resu
 /// Adds the pending shards to the node. Runs on the first shard while the node is quiesced.
 pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     let Some(newcomers) = core.with(|shard, _| shard.pending_shards.take()) else { return };
-    let slots = core.with(|shard, _| shard.slots.with_shard_count(newcomers.shards()));
+    let slots = core.with(|shard, _| shard.env.slots.with_shard_count(newcomers.shards()));
     let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = newcomers;
     // The answer arrives after all orders that the control executor sent only to the old shards.
     ask_control(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
     // The new shards would miss the order to stop.
-    if core.with(|shard, _| shard.shared.stopping.load(Ordering::SeqCst)) {
+    if core.with(|shard, _| shard.env.shared.stopping.load(Ordering::SeqCst)) {
         return;
     }
     let link = |(id, links)| {
@@ -115,7 +115,7 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     core.with(|shard, _| {
         // These sends cannot fail: the new shards are waiting, and the main thread's receiver outlives this executor.
         admissions.iter().for_each(|admission| drop(admission.send(shard.node_state())));
-        drop(shard.shared.starter.send(Request::Joined(executors)));
+        drop(shard.env.shared.starter.send(Request::Joined(executors)));
     });
     for linked in linked {
         linked.await;
@@ -133,9 +133,9 @@ pub fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>) -> bo
 
 impl Shard {
     fn add_shards(&mut self, io: &mut ShardIo, links: Links<Message>, slots: SlotMap) {
-        let new = self.shards()..slots.shard_count();
+        let new = self.env.shards()..slots.shard_count();
         io.add_links(links);
-        self.slots = slots;
+        self.env.slots = slots;
         self.resize_per_shard_state();
         self.announce_monitors(io);
         for kind in Kind::ALL {
@@ -154,10 +154,10 @@ impl Shard {
 
     fn node_state(&self) -> NodeState {
         NodeState {
-            config: self.config.clone(),
-            slots: self.slots.copy(),
+            config: self.env.config.clone(),
+            slots: self.env.slots.copy(),
             users: acl::Change { set: self.access.users.iter().cloned().collect(), removed: Vec::new() },
-            role: self.role(),
+            role: self.env.role,
             primary: self.replication.primary.clone(),
             logs_for_stream: self.data.logs_for_stream,
             logs_for_export: self.data.logs_for_export,
@@ -172,7 +172,7 @@ impl Shard {
     }
 
     fn apply_node_state(&mut self, io: &mut ShardIo, state: NodeState) {
-        self.slots = state.slots;
+        self.env.slots = state.slots;
         self.set_config(state.config);
         self.change_users(io, &state.users, None);
         self.replication.primary = state.primary;

@@ -81,7 +81,7 @@ impl Shard {
     /// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
     /// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
     fn is_load_representative(&self) -> bool {
-        let awaits_data = self.role() == (Role::Replica { link_up: false }) && self.key_count() == 0;
+        let awaits_data = self.env.role == (Role::Replica { link_up: false }) && self.key_count() == 0;
         !self.data.snapshots.is_running() && !awaits_data
     }
 
@@ -89,7 +89,7 @@ impl Shard {
     fn measure_load(&mut self, io: &ShardIo) -> LoadMetrics {
         let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
         let now = Reading {
-            uptime: self.shared.started.elapsed(),
+            uptime: self.env.shared.started.elapsed(),
             ran: sys::thread_cpu_time().unwrap_or_default(),
             waited: schedstat.as_ref().and_then(time_in_run_queue).unwrap_or_default(),
             parks: io.counters.parks,
@@ -122,8 +122,8 @@ impl Shard {
     /// Returns the number of clients active during `within`, and the number waiting for a shard. Both are extrapolated
     /// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
     fn count_clients(&self, within: Duration) -> (f64, f64) {
-        let stride = 1 + self.shared.of(self.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
-        let since_ms = self.now_ms.saturating_sub(within.as_millis() as u64);
+        let stride = 1 + self.env.shared.of(self.env.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
+        let since_ms = self.env.now_ms.saturating_sub(within.as_millis() as u64);
         let (mut in_use, mut queued) = (0, 0);
         for Connection { client, .. } in self.clients.sample(stride) {
             let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]
@@ -174,7 +174,7 @@ pub fn start(core: &Rc<Core<Shard>>) {
 /// Runs balancing rounds for the lifetime of the node.
 async fn follow_load(core: Rc<Core<Shard>>) {
     let (shared, mode, listening) =
-        core.with(|shard, _| (shard.shared.clone(), shard.config.balance(), shard.shards()));
+        core.with(|shard, _| (shard.env.shared.clone(), shard.env.config.balance(), shard.env.shards()));
     let mut driver = Driver {
         core,
         shared,
@@ -196,7 +196,7 @@ async fn follow_load(core: Rc<Core<Shard>>) {
 impl Driver {
     async fn round(&mut self) {
         let measured = self.measured.take();
-        if self.core.with(|shard, _| shard.data.is_loading() || shard.role() == Role::Restoring) {
+        if self.core.with(|shard, _| shard.data.is_loading() || shard.env.role == Role::Restoring) {
             return;
         }
         if self.core.with(|shard, _| shard.pending_shards.is_some()) {
@@ -205,7 +205,7 @@ impl Driver {
         if self.listening < self.shards() && self.now_ms() >= self.listen_at_ms {
             return self.complete_listeners().await;
         }
-        let config = self.core.with(|shard, _| shard.config.clone());
+        let config = self.core.with(|shard, _| shard.env.config.clone());
         let (allowed, active) = (config.active_shards(self.listening), self.shared.active_shards());
         let is_turned_off =
             std::mem::replace(&mut self.mode, config.balance()) != Balance::No && self.mode == Balance::No;
@@ -229,7 +229,7 @@ impl Driver {
                     self.update_large_slots().await;
                 }
                 let Some((sample, busy)) = self.sample(measured).await else { return };
-                let slots = self.core.with(|shard, _| shard.slots.clone());
+                let slots = self.core.with(|shard, _| shard.env.slots.clone());
                 if self.core.with(|shard, _| shard.is_load_representative())
                     && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
                 {
@@ -275,7 +275,7 @@ impl Driver {
     }
 
     fn shards(&self) -> usize {
-        self.core.with(|shard, _| shard.shards())
+        self.core.with(|shard, _| shard.env.shards())
     }
 
     fn now_ms(&self) -> u64 {
@@ -297,7 +297,7 @@ impl Driver {
             sample.heat.extend(heat);
             sample.transfers += transfers;
         }
-        if self.core.with(|shard, _| shard.role()) == (Role::Replica { link_up: true }) {
+        if self.core.with(|shard, _| shard.env.role) == (Role::Replica { link_up: true }) {
             sample.total.clients += STREAM_CLIENTS;
         }
         let elapsed = since.map(|since| now - since);
@@ -330,7 +330,7 @@ impl Driver {
             decision.active = decision.active.max(needed);
             decision.slots = self.balancer.plan(decision.active, self.shards());
         }
-        if decision.active == self.shared.active_shards() && self.core.with(|shard, _| shard.slots == decision.slots) {
+        if decision.active == self.shared.active_shards() && self.core.with(|shard, _| shard.env.slots == decision.slots) {
             return self.balancer.refused();
         }
         let has_moved = self.apply_decision(decision, Need::Optional).await;
@@ -362,7 +362,7 @@ impl Driver {
                 format!("{before} to {active} active shards put off: {}", String::from_utf8_lossy(error.message()))
             }
         };
-        let with_slots = self.core.with(|shard, _| shard.slots.shards_in_use());
+        let with_slots = self.core.with(|shard, _| shard.env.slots.shards_in_use());
         self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
         self.report(text, outcome.is_ok());
     }
@@ -389,7 +389,7 @@ impl Driver {
 
     /// Steers new connections away from the shard that isolates a disturbing slot. Returns that shard.
     fn avoid_disturbed_shard(&self) -> Option<usize> {
-        let slots = self.core.with(|shard, _| shard.slots.clone());
+        let slots = self.core.with(|shard, _| shard.env.slots.clone());
         let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
         let avoided = isolated.map(|slot| slots.shard_of(slot));
         self.shared.avoided.store(avoided.unwrap_or(usize::MAX), Ordering::Relaxed);

@@ -101,7 +101,7 @@ impl Drop for CountGuard {
 
 /// Waits for clients in transit to arrive, and blocks new moves until the guard is dropped.
 pub async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
-    let shared = core.with(|shard, _| shard.shared.clone());
+    let shared = core.with(|shard, _| shard.env.shared.clone());
     let hold = CountGuard::new(&shared.transit.holds);
     while shared.transit.clients.load(Ordering::SeqCst) > 0 {
         core.tasks.sleep(TRANSIT_POLL).await;
@@ -112,28 +112,28 @@ pub async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
 impl Shard {
     /// Runs one round of connection placement. `busy` holds the load of each active shard.
     pub fn balance_connections(&mut self, io: &mut ShardIo, busy: &[f64]) {
-        if self.moves.slots.as_ref() != Some(&self.slots) {
-            (self.moves.slots, self.moves.slots_since_ms) = (Some(self.slots.clone()), self.now_ms);
+        if self.moves.slots.as_ref() != Some(&self.env.slots) {
+            (self.moves.slots, self.moves.slots_since_ms) = (Some(self.env.slots.clone()), self.env.now_ms);
         }
-        if self.id == 0 && busy.len() == 1 {
+        if self.env.id == 0 && busy.len() == 1 {
             return;
         }
-        let counts = (0..busy.len()).map(|shard| self.shared.of(shard).clients.load(Ordering::Relaxed));
+        let counts = (0..busy.len()).map(|shard| self.env.shared.of(shard).clients.load(Ordering::Relaxed));
         let shard_states: Vec<_> =
             busy.iter().zip(counts).map(|(&busy, connections)| ShardLoad { busy, connections }).collect();
-        let candidates = self.weigh_clients(io, shard_states.get(self.id));
-        for (socket, to) in placement::plan(self.id, &shard_states, candidates) {
+        let candidates = self.weigh_clients(io, shard_states.get(self.env.id));
+        for (socket, to) in placement::plan(self.env.id, &shard_states, candidates) {
             self.begin_move(io, socket, to);
         }
     }
 
     /// Sends every movable client to another active shard, chosen at random. For tests.
     pub fn shuffle_connections(&mut self, io: &mut ShardIo) {
-        let others: Vec<_> = (0..self.shared.active_shards()).filter(|core| *core != self.id).collect();
+        let others: Vec<_> = (0..self.env.shared.active_shards()).filter(|core| *core != self.env.id).collect();
         if others.is_empty() {
             return;
         }
-        let movable = self.clients.iter().filter(|connection| may_begin(io, connection, self.now_ms));
+        let movable = self.clients.iter().filter(|connection| may_begin(io, connection, self.env.now_ms));
         for socket in movable.map(|connection| connection.client.socket).collect::<Vec<_>>() {
             self.begin_move(io, socket, others[random_u64() as usize % others.len()]);
         }
@@ -141,7 +141,7 @@ impl Shard {
 
     /// Estimates the load of the next [`CLIENTS_WEIGHED_PER_ROUND`] clients, and returns those that can move.
     fn weigh_clients(&mut self, io: &mut ShardIo, own: Option<&ShardLoad>) -> Vec<Candidate<SocketId>> {
-        let now_ms = self.now_ms;
+        let now_ms = self.env.now_ms;
         let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
         for connection in self.clients.next_to_weigh(CLIENTS_WEIGHED_PER_ROUND) {
             let client = &mut connection.client;
@@ -171,7 +171,7 @@ impl Shard {
         let Some(Connection { client, .. }) = self.clients.get_mut(socket) else { return };
         client.paused_by.add(PauseReason::MOVING);
         self.fairness.dequeue(client);
-        client.placement.moved_ms = self.now_ms;
+        client.placement.moved_ms = self.env.now_ms;
         self.moves.departures.push(Departure { socket, to, began: Instant::now(), stalled_since: None });
         io.stop_receiving(socket);
         io.await_sent(socket);
@@ -189,7 +189,7 @@ impl Shard {
             let is_possible = may_move(connection) && !self.stop;
             if is_possible
                 && is_drained(io, &connection.client)
-                && let Some(in_transit) = self.shared.transit.enter()
+                && let Some(in_transit) = self.env.shared.transit.enter()
             {
                 self.depart(io, *socket, *to, in_transit);
                 return false;
@@ -247,16 +247,16 @@ impl Shard {
             reply_needs_fsync: output.reply_needs_fsync,
             _in_transit: in_transit,
         };
-        self.shared.move_client(self.id, to);
+        self.env.shared.move_client(self.env.id, to);
         io.post(to, Message::MovedClient(Box::new(moved)));
     }
 
     pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
         let MovedClient { id, about, traffic, routing, placement, wrote, .. } = moved;
         // If the client's user was deleted, close the connection.
-        let Some(session) = moved.session.attach(&self.access.users) else { return self.shared.remove_client(self.id) };
+        let Some(session) = moved.session.attach(&self.access.users) else { return self.env.shared.remove_client(self.env.id) };
         let socket = io.attach(moved.connection);
-        let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.now_ms);
+        let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.env.now_ms);
         let mut client = Client { identity: about, traffic, routing, placement, wrote, ..fresh };
         client.output.reply_needs_fsync = moved.reply_needs_fsync;
         self.clients.insert(Box::new(Connection { input: moved.input, client }));

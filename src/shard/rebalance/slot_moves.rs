@@ -149,7 +149,7 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
     })
     .await;
     if steps > 0 {
-        let slots = core.with(|shard, _| shard.slots.clone());
+        let slots = core.with(|shard, _| shard.env.slots.clone());
         info!(
             "Moved slots between shards in {steps} steps and {} ms. New slot map: {slots}",
             started.elapsed().as_millis()
@@ -165,7 +165,7 @@ pub async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
 
 /// Runs `steps`, unless another move is in progress.
 async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
-    let flag = |to: bool| core.with(|shard, _| shard.shared.moves_slots.swap(to, Ordering::AcqRel));
+    let flag = |to: bool| core.with(|shard, _| shard.env.shared.moves_slots.swap(to, Ordering::AcqRel));
     if flag(true) {
         return Err(MOVING);
     }
@@ -181,14 +181,14 @@ async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Out
 /// Returns the slots above [`LARGE_SLOT_TRANSFERS`], each with its shard.
 pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
     let look = |shard: &mut Shard, _: &mut ShardIo| -> Vec<_> {
-        shard.data.keyspace.large_slots(LARGE_SLOT_TRANSFERS).into_iter().map(|slot| (slot, shard.id)).collect()
+        shard.data.keyspace.large_slots(LARGE_SLOT_TRANSFERS).into_iter().map(|slot| (slot, shard.env.id)).collect()
     };
     on_all(core, look).await.concat()
 }
 
 /// Returns the next intermediate map towards `target`, or `None` once it is reached.
 async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> {
-    let now = core.with(|shard, _| shard.slots.clone());
+    let now = core.with(|shard, _| shard.env.slots.clone());
     if now == *target {
         return None;
     }
@@ -238,7 +238,7 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usiz
         if hindrance.is_none() {
             let lock = lock_all(core).await.ok_or(SHUTTING_DOWN)?;
             on_all(core, |shard, _| shard.enter_phase(Phase::Moving)).await;
-            let own = core.with(|shard, _| shard.id);
+            let own = core.with(|shard, _| shard.env.id);
             hindrance = find_obstacle(core, step, Some(own)).await;
             if hindrance.is_none() {
                 return Ok(lock);
@@ -264,7 +264,7 @@ async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<Execu
         let look = move |shard: &mut Shard, _: &mut ShardIo| shard.obstacle(&step, holder);
         ask_task(core, shard, |core| async move { on_all(&core, look).await.into_iter().flatten().max() })
     };
-    let answers: Vec<_> = (0..core.with(|shard, _| shard.shards())).map(ask_all).collect();
+    let answers: Vec<_> = (0..core.with(|shard, _| shard.env.shards())).map(ask_all).collect();
     for answer in answers {
         found = found.max(answer.await.flatten());
     }
@@ -290,7 +290,7 @@ async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
 
 /// Hands over the slots that this map assigns to other shards.
 async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
-    for SlotHandover { slots, to } in core.with(|shard, _| shard.slots.handovers(shard.id, map)) {
+    for SlotHandover { slots, to } in core.with(|shard, _| shard.env.slots.handovers(shard.env.id, map)) {
         let slot_data = core.with(|shard, _| shard.take_slot_data(&slots));
         ask(core, to, |shard, _| shard.insert_slot_data(slot_data)).await;
     }
@@ -308,7 +308,7 @@ struct SlotData {
 impl Shard {
     /// Returns the number of slots on each shard.
     pub fn slot_counts(&self) -> Vec<usize> {
-        (0..self.slots.shard_count()).map(|core| self.slots.slots_of(core).len()).collect()
+        (0..self.env.slots.shard_count()).map(|core| self.env.slots.slots_of(core).len()).collect()
     }
 
     /// Returns the transfers needed to move all of this shard's slots. Each of a replica's own expiries counts as one.
@@ -325,7 +325,7 @@ impl Shard {
             self.data.keyspace.transfers_of(slots, TRANSFERS_PER_STEP) + expiries + tracked
         };
         let of_step = |slots: u16| -> usize {
-            self.slots.handovers(self.id, &self.slots.towards(target, slots)).iter().map(of_handover).sum()
+            self.env.slots.handovers(self.env.id, &self.env.slots.towards(target, slots)).iter().map(of_handover).sum()
         };
         // Counting costs a fifth as much as moving, so start with a step that fits if keys are spread evenly.
         let even = TRANSFERS_PER_STEP * 3 / 4 * self.data.keyspace.slots().len() / self.transfers().max(1);
@@ -381,11 +381,11 @@ impl Shard {
             Step::AddShards => (true, self.slot_moves.calls),
         };
         // Do not stall clients for a condition that others can prolong indefinitely.
-        if self.is_paused() || !kept_commands_stay {
+        if self.pauses.is_paused() || !kept_commands_stay {
             return Some(Obstacle::Clients);
         }
         let is_idle = self.transactions.locks().len() == usize::from(holder.is_some())
-            && self.transactions.is_idle_except(usize::from(holder == Some(self.id)))
+            && self.transactions.is_idle_except(usize::from(holder == Some(self.env.id)))
             && self.batches.is_idle()
             && self.scripts.is_idle()
             && !self.cluster.removal.is_running()
@@ -398,8 +398,8 @@ impl Shard {
     fn keys_stay(&self, batch: &Batch, next: &SlotMap) -> bool {
         let mut stays = true;
         for request in &batch.requests {
-            for_each_claim(self.commands.get(request.command), &batch.args(request), 0, |_, key, _| {
-                stays &= self.slots.shard_of_key(key) == next.shard_of_key(key);
+            for_each_claim(self.env.commands.get(request.command), &batch.args(request), 0, |_, key, _| {
+                stays &= self.env.slots.shard_of_key(key) == next.shard_of_key(key);
             });
         }
         stays
@@ -407,15 +407,15 @@ impl Shard {
 
     /// Extends this shard's keyspace to both its old and its new slots, so that it can receive keys.
     fn widen_slots(&mut self, map: &SlotMap) {
-        self.data.keyspace.set_slots(self.data.keyspace.slots().union(&map.slots_of(self.id)));
+        self.data.keyspace.set_slots(self.data.keyspace.slots().union(&map.slots_of(self.env.id)));
     }
 
     /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
     fn adopt_slot_map(&mut self, map: &SlotMap) {
-        let slots = map.slots_of(self.id);
-        self.metrics.stats.counters.slot_moves += u64::from(slots != self.slots.slots_of(self.id));
+        let slots = map.slots_of(self.env.id);
+        self.metrics.stats.counters.slot_moves += u64::from(slots != self.env.slots.slots_of(self.env.id));
         self.data.keyspace.set_slots(slots);
-        self.slots = map.copy();
+        self.env.slots = map.copy();
     }
 
     fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {

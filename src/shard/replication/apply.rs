@@ -9,7 +9,7 @@ use crate::runtime::SocketId;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::control::Control;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{send_to_control, Shard, ShardIo};
 
 #[derive(Default)]
 pub(super) struct Applier {
@@ -25,7 +25,7 @@ impl Shard {
         let socket = *self.replication.applier.socket.get_or_insert_with(|| io.reserve());
         if self.clients.get_mut(socket).is_none() {
             let mut client =
-                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), self.now_ms);
+                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), self.env.now_ms);
             client.session.modes.from_primary = true;
             self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         }
@@ -50,9 +50,9 @@ impl Shard {
         for error in errors(&client.output.ready) {
             // Cross-shard commands finish one per tick. All errors of a block are reported under its last command.
             let command =
-                client.traffic.last_command.map_or_else(String::new, |id| self.commands.full_name(id).to_owned());
+                client.traffic.last_command.map_or_else(String::new, |id| self.env.commands.full_name(id).to_owned());
             let error = error.to_vec();
-            self.send_to_control(io, Control::ApplyFailed { command, error });
+            send_to_control(io, Control::ApplyFailed { command, error });
         }
         client.output.ready.clear();
         // This runs again when the client finishes, because its last wait ends by resuming it.
@@ -61,7 +61,7 @@ impl Shard {
             && input.bytes.is_empty()
             && input.parser.is_idle();
         if idle && std::mem::take(&mut self.replication.applier.is_busy) {
-            self.send_to_control(io, Control::Applied);
+            send_to_control(io, Control::Applied);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::shard::mesh::tasks::on_all;
 use crate::shard::limits::BUSY_RETRY;
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
-use crate::shard::{Hold, Shard, ShardIo};
+use crate::shard::{send_to_control, Hold, Shard, ShardIo};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 
@@ -63,7 +63,7 @@ impl Shard {
     /// Runs `work` on every shard at one logical moment: no write is half done, and each log batch is entirely before
     /// or after it.
     pub fn pass_barrier(&mut self, work: BarrierWork) {
-        let Some((core, tasks)) = self.executor() else {
+        let Some((core, tasks)) = self.env.executor() else {
             return; // the executor is stopping
         };
         tasks.spawn(async move {
@@ -75,7 +75,7 @@ impl Shard {
             let Some(lock) = locked else { return };
             let number = run_at_barrier(&core, move |shard, io| shard.at_barrier(io, &work)).await;
             core.with(|shard, io| {
-                shard.send_to_control(io, Control::BarrierPassed { number });
+                send_to_control(io, Control::BarrierPassed { number });
                 if let Ok(lock) = lock {
                     shard.end_transaction(io, lock);
                 }
@@ -113,7 +113,7 @@ pub async fn run_at_barrier(
         work(shard, io);
     })
     .await;
-    let number = core.with(|shard, _| shard.shared.sequencer.next());
+    let number = core.with(|shard, _| shard.env.shared.sequencer.next());
     on_all(core, |shard, _| shard.data.log.release()).await;
     number
 }

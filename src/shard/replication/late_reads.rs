@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use crate::runtime::{self, REPLICATION, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::control::Control;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{send_to_control, Shard, ShardIo};
 
 #[derive(Default)]
 pub struct LateReads {
@@ -34,7 +34,7 @@ impl Shard {
     /// Suspends the check while waiting clients resume at the start of a tick: a busy stream always has more input, so
     /// they must not check again. Returns whether new reads in this tick must check.
     pub(in crate::shard) fn suspend_stream_check(&mut self, io: &ShardIo) -> bool {
-        let is_replica = self.role().is_replica();
+        let is_replica = self.env.role.is_replica();
         let reads = &mut self.replication.late_reads;
         (reads.due, reads.asked_now) = (false, false);
         let slept = std::mem::replace(&mut reads.sleeps, io.counters.parks) != io.counters.parks;
@@ -54,7 +54,7 @@ impl Shard {
             return false;
         }
         if self.replication.late_reads.waiting.is_empty() {
-            let fd = self.shared.upstream_fd.load(Ordering::Relaxed);
+            let fd = self.env.shared.upstream_fd.load(Ordering::Relaxed);
             if fd < 0 || (runtime::unread_bytes(fd) == 0 && io.is_quiet(REPLICATION)) {
                 self.replication.late_reads.due = false;
                 return false;
@@ -69,7 +69,7 @@ impl Shard {
 
     fn ask_for_stream(&mut self, io: &mut ShardIo) {
         self.replication.late_reads.asked_now = true;
-        self.send_to_control(io, Control::LateReads { shard: self.id });
+        send_to_control(io, Control::LateReads { shard: self.env.id });
     }
 
     /// Resumes waiting reads, because the stream input that preceded the request has arrived here.

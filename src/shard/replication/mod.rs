@@ -14,10 +14,8 @@ use crate::config::PrimaryAddress;
 
 #[derive(Default)]
 pub struct Replication {
-    role: role::Role,
     /// The target of the last role change. The configuration is updated only afterwards.
     pub primary: Option<PrimaryAddress>,
-    loading: role::Loading,
     applier: apply::Applier,
     late_reads: late_reads::LateReads,
     /// The error of the first unsupported call in the script being replayed. One script is replayed at a time.

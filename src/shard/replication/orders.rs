@@ -12,7 +12,7 @@ use crate::shard::cluster::BusMessages;
 use crate::shard::control::{Acknowledged, ClusterControl, Control};
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
-use crate::shard::{Hold, Shard, ShardIo};
+use crate::shard::{send_to_control, Hold, Shard, ShardIo};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
@@ -117,12 +117,12 @@ impl Shard {
             Order::FindUsedSlots => {
                 let used =
                     self.data.keyspace.slots().iter().filter(|slot| self.data.keyspace.has_keys_in(*slot)).collect();
-                self.send_to_control(io, Control::Cluster(ClusterControl::UsedSlots(used)));
+                send_to_control(io, Control::Cluster(ClusterControl::UsedSlots(used)));
             }
             Order::Migration(order) => self.on_migration_order(order),
             Order::Topology(topology) => {
                 self.take_topology(io, topology);
-                self.send_to_control(io, Control::Cluster(ClusterControl::TopologyApplied));
+                send_to_control(io, Control::Cluster(ClusterControl::TopologyApplied));
             }
             Order::DropSlots(slots) => self.begin_removal(io, &slots),
             Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
@@ -134,12 +134,12 @@ impl Shard {
             Order::GrantSnapshot { id, bytes } => self.grant_snapshot(id, bytes),
             Order::LookForSentinels => {
                 let sentinels = self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
-                self.send_to_control(io, Control::SentinelsFound(sentinels > 0));
+                send_to_control(io, Control::SentinelsFound(sentinels > 0));
             }
             Order::CountKeys { id } => {
                 let keys = self.key_count();
                 let expired = self.data.keyspace.estimate_due(crate::base::clock::unix_ms());
-                self.send_to_control(io, Control::KeysCounted { id, keys, expired });
+                send_to_control(io, Control::KeysCounted { id, keys, expired });
             }
             Order::Load { id, parcel } => self.on_parcel(io, id, &parcel),
         }
@@ -149,15 +149,15 @@ impl Shard {
     pub(super) fn at_barrier(&mut self, io: &mut ShardIo, work: &BarrierWork) {
         match *work {
             BarrierWork::BeginSnapshot { id, format, logs, stats: ref figures } => {
-                if logs && !self.role().is_replica() {
+                if logs && !self.env.role.is_replica() {
                     self.data.log_for_stream(true);
                 }
                 self.count_keys(&figures.databases);
                 figures.changes.fetch_add(self.data.changes, Ordering::Relaxed);
-                figures.libraries.get_or_init(|| self.shared.library_codes());
+                figures.libraries.get_or_init(|| self.env.shared.library_codes());
                 self.begin_snapshot(id, format);
             }
-            BarrierWork::LogForExport(on) => self.data.log_for_export(on && !self.role().is_replica()),
+            BarrierWork::LogForExport(on) => self.data.log_for_export(on && !self.env.role.is_replica()),
             BarrierWork::TurnLogOff => self.data.log_for_stream(false),
             BarrierWork::HoldWrites { why, hold } => self.hold_writes(why, hold),
             BarrierWork::BeginLoading { id, mode, flushes } => self.begin_loading(io, id, mode, flushes),
@@ -175,7 +175,7 @@ impl Shard {
 
     fn count_keys(&self, counts: &[(AtomicU64, AtomicU64)]) {
         for (db, (keys, expires)) in counts.iter().enumerate().filter(|(db, _)| !self.data.keyspace.is_empty(*db)) {
-            let stats = self.data.keyspace.db_stats(db, self.now_ms);
+            let stats = self.data.keyspace.db_stats(db, self.env.now_ms);
             keys.fetch_add(stats.keys as u64, Ordering::Relaxed);
             expires.fetch_add(stats.expires as u64, Ordering::Relaxed);
         }

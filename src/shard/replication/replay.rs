@@ -48,7 +48,7 @@ impl Shard {
     /// Remembers a script's call that this node cannot replay, since `redis.pcall` would hide it.
     #[inline]
     pub(in crate::shard) fn check_replayed_call(&mut self, reply: &Out) {
-        if self.role() == Role::Restoring
+        if self.env.role == Role::Restoring
             && let Some(error) = reply.buf.strip_prefix(b"-")
             && !may_depend_on_data(error)
         {
@@ -59,7 +59,7 @@ impl Shard {
     /// Makes the reply of a replayed script an error if, and only if, the script could not be replayed.
     #[inline]
     pub(in crate::shard) fn check_replayed_script(&mut self, reply: &mut Out) {
-        if self.role() != Role::Restoring {
+        if self.env.role != Role::Restoring {
             return;
         }
         let own_error = reply.buf.strip_prefix(b"-");

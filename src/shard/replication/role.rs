@@ -47,22 +47,14 @@ pub enum Loading {
 }
 
 impl Shard {
-    pub fn role(&self) -> Role {
-        self.replication.role
-    }
-
     /// Returns the primary that the node follows, or will follow once its files are loaded.
     pub fn primary(&self) -> Option<&PrimaryAddress> {
-        self.replication.primary.as_ref().or(self.config.replicaof.as_ref()).filter(|_| self.role().is_replica())
-    }
-
-    pub fn loading(&self) -> Loading {
-        self.replication.loading
+        self.replication.primary.as_ref().or(self.env.config.replicaof.as_ref()).filter(|_| self.env.role.is_replica())
     }
 
     /// Makes this shard a replica. Blocked clients are redirected, or get an error and are closed.
     pub fn become_replica(&mut self, io: &mut ShardIo) {
-        if !self.replication.role.is_replica() {
+        if !self.env.role.is_replica() {
             self.unblock_all(io);
         }
         self.data.log_for_export(false);
@@ -81,7 +73,7 @@ impl Shard {
     /// Starts serving once the node's files are loaded.
     pub fn begin_serving(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
-        let role = Role::of(&self.config);
+        let role = Role::of(&self.env.config);
         self.data.log_for_stream(logs && role == Role::Primary);
         self.set_role(role);
         self.set_loading(Loading::No);
@@ -89,13 +81,13 @@ impl Shard {
 
     /// Records whether the link to the primary is up.
     pub fn set_link_up(&mut self, link_up: bool) {
-        if matches!(self.replication.role, Role::Replica { .. }) {
+        if matches!(self.env.role, Role::Replica { .. }) {
             self.set_role(Role::Replica { link_up });
         }
     }
 
     pub fn set_loading(&mut self, loading: Loading) {
-        self.replication.loading = loading;
+        self.env.loading = loading;
         self.set_gates();
         // While loading, give way to other processes on this CPU, which may include the primary.
         let work = if loading == Loading::Blocking { Work::Background } else { Work::Serving };
@@ -105,9 +97,9 @@ impl Shard {
     }
 
     pub(in crate::shard) fn set_role(&mut self, role: Role) {
-        self.replication.role = role;
-        if self.config.sentinel.is_none() {
-            let is_replica = if role == Role::Restoring { Role::of(&self.config) } else { role }.is_replica();
+        self.env.role = role;
+        if self.env.config.sentinel.is_none() {
+            let is_replica = if role == Role::Restoring { Role::of(&self.env.config) } else { role }.is_replica();
             logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
         }
         self.reset_expiry_mode();
@@ -121,7 +113,7 @@ impl Shard {
     /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
     /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
     pub(in crate::shard) fn reset_expiry_mode(&mut self) {
-        let stays = self.replication.role.is_replica() || self.is_paused();
+        let stays = self.env.role.is_replica() || self.pauses.is_paused();
         self.data.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
     }
 }

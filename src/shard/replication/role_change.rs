@@ -11,7 +11,7 @@ use crate::runtime::{Core, SocketId};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, ask_control};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{send_to_control, Shard, ShardIo};
 use crate::shard::server::reconfigure;
 
 const WITH_KEYS: Error =
@@ -48,13 +48,13 @@ impl Shard {
     /// Starts a role change for the control executor. With `reports`, notifies it when the change is done or was not
     /// needed.
     pub fn begin_role_change(&mut self, target: Option<PrimaryAddress>, reports: bool) {
-        let Some((core, tasks)) = self.executor() else {
+        let Some((core, tasks)) = self.env.executor() else {
             return; // the executor is stopping
         };
         tasks.spawn(async move {
             change_role(&core, target).await;
             if reports {
-                core.with(|shard, io| shard.send_to_control(io, Control::RoleChanged));
+                core.with(|_, io| send_to_control(io, Control::RoleChanged));
             }
         });
     }

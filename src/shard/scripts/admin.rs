@@ -26,7 +26,7 @@ const FROM_PRIMARY: Error = Error::text(
 
 impl Shard {
     pub(in crate::shard) fn script_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        if self.commands.get(id).name == "kill" {
+        if self.env.commands.get(id).name == "kill" {
             return self.start_call(client, id, args, |call| kill(call, ScriptKind::Eval));
         }
         self.answer(client, id, args, |shard, client, out| {
@@ -35,7 +35,7 @@ impl Shard {
     }
 
     pub(in crate::shard) fn function_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let command = self.commands.get(id);
+        let command = self.env.commands.get(id);
         match command.name {
             "kill" => self.start_call(client, id, args, |call| kill(call, ScriptKind::Function)),
             "stats" => self.start_call(client, id, args, stats),
@@ -85,7 +85,7 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 /// For CLIENT PAUSE: waits until running scripts that may write have ended, or until the pause would be over. Fails
 /// with BUSY if a script takes too long.
 pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
-    while call.here(|shard, _| shard.now()) < until_ms {
+    while call.here(|shard, _| shard.env.now_ms) < until_ms {
         let found = call.on_all(|shard, _| {
             let mut all = shard.scripts.pending.iter().map(|(_, status)| status);
             all.find(|status| status.may_write && status.running_since.is_some())
@@ -127,7 +127,7 @@ async fn stats(call: Rc<Call>) -> Result<Out, Error> {
         functions.max_by_key(|(_, running)| *running).map(|(status, running)| (status.args.clone(), running))
     });
     let longest = longest.await.into_iter().flatten().max_by_key(|(_, running)| *running);
-    let figures = call.here(|shard, _| shard.shared.scripts.stats());
+    let figures = call.here(|shard, _| shard.env.shared.scripts.stats());
     build_reply(call.proto, |out| {
         out.map(2);
         out.bulk_str("running_script");

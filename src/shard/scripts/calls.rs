@@ -50,10 +50,10 @@ impl Shard {
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        let now_ms = std::mem::replace(&mut self.now_ms, attempt.footprint.now_ms);
+        let now_ms = std::mem::replace(&mut self.env.now_ms, attempt.footprint.now_ms);
         self.data.in_script = true;
         let result = self.run_events(io, invocation, attempt);
-        (self.now_ms, self.data.in_script) = (now_ms, false);
+        (self.env.now_ms, self.data.in_script) = (now_ms, false);
         result
     }
 
@@ -90,8 +90,8 @@ impl Shard {
     /// Runs `redis.acl_check_cmd`.
     fn check_for_script(&mut self, invocation: &Invocation, database: usize, call: ScriptCall<'_>) -> u64 {
         let mut out = Writer::new(call.reply, call.proto);
-        match self.commands.lookup(&call.args) {
-            Some(id) if !self.commands.get(id).accepts_arg_count(call.args.len()) => out.error(ARITY.message()),
+        match self.env.commands.lookup(&call.args) {
+            Some(id) if !self.env.commands.get(id).accepts_arg_count(call.args.len()) => out.error(ARITY.message()),
             Some(id) => {
                 let request = self.acl_request(id, &call.args, database);
                 out.int(invocation.user.as_ref().is_none_or(|user| user.check(&request).is_ok()).into());
@@ -111,8 +111,8 @@ impl Shard {
         denials: &mut Vec<Denial>,
         call: &mut ScriptCall<'_>,
     ) -> Result<u64, Need> {
-        let Some(id) = self.commands.lookup(&call.args) else { return Ok(self.fail_call(call, &UNKNOWN)) };
-        let command = self.commands.get(id);
+        let Some(id) = self.env.commands.lookup(&call.args) else { return Ok(self.fail_call(call, &UNKNOWN)) };
+        let command = self.env.commands.get(id);
         if let Err(error) = self.may_call(invocation, footprint, denials, id, call) {
             self.metrics.stats.record_rejected(id.index());
             return Ok(self.fail_call(call, &error));
@@ -120,7 +120,7 @@ impl Shard {
         let writes = command.flags.has(Flags::WRITE);
         let is_task = match command.handler {
             Handler::Data(_) => uses_pattern_keys(command.name, &call.args),
-            Handler::Server(server) => !answers_at_once(server) && !self.commands.is_help(id),
+            Handler::Server(server) => !answers_at_once(server) && !self.env.commands.is_help(id),
             Handler::Container => false,
         };
         // If clients were paused while the script was suspended, it waits for the pause to end and restarts.
@@ -172,7 +172,7 @@ impl Shard {
         id: CommandId,
         call: &ScriptCall<'_>,
     ) -> Outcome {
-        let command = self.commands.get(id);
+        let command = self.env.commands.get(id);
         if !command.accepts_arg_count(call.args.len()) {
             return Err(ARITY);
         }
@@ -202,7 +202,7 @@ impl Shard {
         if traits.may_propagate() && !invocation.traits.may_propagate() {
             return Err(READ_ONLY);
         }
-        if traits.may_propagate() && footprint.log.bytes() as u64 > self.config.script_max_memory {
+        if traits.may_propagate() && footprint.log.bytes() as u64 > self.env.config.script_max_memory {
             return Err(WRITES_TOO_LARGE);
         }
         if !footprint.wrote && self.gates.guarded {
@@ -233,7 +233,7 @@ impl Shard {
         call: &ScriptCall<'_>,
     ) -> Call {
         let Origin { touches, tracks, from_primary: applied, routing, .. } = invocation.origin;
-        let touches = touches || self.commands.get(id).name == "touch";
+        let touches = touches || self.env.commands.get(id).name == "touch";
         let (database, proto) = (footprint.database, call.proto);
         let visiting = footprint.locks().1.next().is_some();
         Call { id, handler, database, proto, touches, tracks, applied, routing, hash: None, visiting, blocks: false }
@@ -248,7 +248,7 @@ impl Shard {
         call: &mut ScriptCall<'_>,
     ) -> u64 {
         let max_bytes = self.dispatch.max_reply_bytes;
-        self.dispatch.max_reply_bytes = max_bytes.min(self.config.script_max_memory as usize);
+        self.dispatch.max_reply_bytes = max_bytes.min(self.env.config.script_max_memory as usize);
         let response =
             self.with_script_log(footprint, call.replicates, |shard| shard.run_handler(data, &call.args, call.reply));
         self.dispatch.max_reply_bytes = max_bytes;
@@ -263,7 +263,7 @@ impl Shard {
         if !self.data.keyspace.changes.is_empty() {
             footprint.defer(Effect::KeyChanges(self.data.keyspace.changes.take()));
         }
-        if data.tracks && self.commands.get(data.id).flags.has(Flags::READONLY) {
+        if data.tracks && self.env.commands.get(data.id).flags.has(Flags::READONLY) {
             let reader = Reader::new(invocation.client_shard, invocation.origin.socket, invocation.origin.sequence);
             self.remember_reads(io, data, &call.args, reader);
             footprint.repeat_read_after_changes(data, &call.args, reader);
@@ -327,7 +327,7 @@ impl Shard {
     ) -> u64 {
         let mut client = self.scripts.client.take().unwrap_or_else(|| {
             let mut client =
-                Client::new(0, NO_CLIENT, Endpoints { peer: None, local: None }, None, Session::internal(), self.now_ms);
+                Client::new(0, NO_CLIENT, Endpoints { peer: None, local: None }, None, Session::internal(), self.env.now_ms);
             // It has no socket to flush.
             (client.output.queued, client.session.modes.in_block) = (true, true);
             Box::new(client)
@@ -363,7 +363,7 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
     core.with(|shard, _| {
         shard.record_call(&task, id, &outcome, started);
         match outcome {
-            Ok(out) if out.len() as u64 > shard.config.script_max_memory => {
+            Ok(out) if out.len() as u64 > shard.env.config.script_max_memory => {
                 shard.fail_call(&mut call, &REPLY_TOO_LARGE);
             }
             Ok(out) => *call.reply = out,

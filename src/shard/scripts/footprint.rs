@@ -187,7 +187,7 @@ impl Shard {
     ) -> Option<Box<Footprint>> {
         let mut footprint = self.scripts.spare.take().unwrap_or_default();
         let database = usize::from(invocation.origin.database);
-        (footprint.database, footprint.now_ms, footprint.transaction) = (database, self.now_ms, transaction);
+        (footprint.database, footprint.now_ms, footprint.transaction) = (database, self.env.now_ms, transaction);
         (footprint.wrote, footprint.reply_needs_fsync, footprint.was_suspended) = (false, false, false);
         (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
         footprint.holds_whole_node = scope == Scope::WholeNode;
@@ -213,7 +213,7 @@ impl Shard {
 
     /// Claims a key for the script if it is local and unlocked. Returns whether it did.
     fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
-        let is_free = self.slots.shard_of(hash.slot) == self.id
+        let is_free = self.env.slots.shard_of(hash.slot) == self.env.id
             && self.transactions.locks().is_free(lock_key(hash), Mode::Exclusive);
         if is_free {
             footprint.unlocked.add(lock_key(hash), Mode::Exclusive);
@@ -223,7 +223,7 @@ impl Shard {
 
     /// Returns whether the whole node can be claimed without messages or waiting.
     fn is_alone(&self) -> bool {
-        self.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
+        self.env.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
     }
 
     pub(super) fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
@@ -248,7 +248,7 @@ impl Shard {
         command: &Command,
         args: &Args<'_>,
     ) -> Result<Option<KeyHash>, Need> {
-        if footprint.holds_whole_node && self.slots.shard_count() == 1 {
+        if footprint.holds_whole_node && self.env.slots.shard_count() == 1 {
             return Ok(None);
         }
         let (mut need, mut single) = (None, None);
@@ -285,14 +285,14 @@ impl Shard {
         need: &mut Option<Need>,
     ) -> KeyHash {
         let hash = footprint.hash(self.data.keyspace.hasher(), key);
-        let (name, is_here) = ((db, hash.hash), self.slots.shard_of(hash.slot) == self.id);
+        let (name, is_here) = ((db, hash.hash), self.env.slots.shard_of(hash.slot) == self.env.id);
         match footprint.keys.get(&name).copied() {
             Some(known) if known.has_image || known.was_read && !changes => return hash,
             Some(_) => {}
             None if !is_here => {
                 let are_locked = footprint.covers(hash);
                 let new = || {
-                    let plan = Plan::new(&self.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
+                    let plan = Plan::new(&self.env.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
                     Need::Keys(Box::new(Fetch { plan, keys: Fetched::default(), are_locked }))
                 };
                 // Keys that need a lock and keys that do not are fetched separately.

@@ -69,21 +69,21 @@ impl Shard {
     /// Moves the script at `index` of `Scripts::pending` to `stage`. Called after each time slice of a busy script.
     pub(super) fn set_script_stage(&mut self, io: &mut ShardIo, index: usize, stage: Stage) {
         if stage == Stage::Busy && self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes()) > 0 {
-            self.shared.long_scripts.is_watched.store(true, Ordering::Relaxed);
+            self.env.shared.long_scripts.is_watched.store(true, Ordering::Relaxed);
         }
         let status = &mut self.scripts.pending[index];
         let before = std::mem::replace(&mut status.stage, stage);
         if before == stage {
             return;
         }
-        if let Some(counter) = self.shared.long_scripts.counter(stage, status.kind) {
+        if let Some(counter) = self.env.shared.long_scripts.counter(stage, status.kind) {
             counter.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(counter) = self.shared.long_scripts.counter(before, status.kind) {
+        if let Some(counter) = self.env.shared.long_scripts.counter(before, status.kind) {
             counter.fetch_sub(1, Ordering::Relaxed);
         }
-        if before == Stage::Busy && self.shared.long_scripts.busy_kind().is_none() {
-            self.shared.long_scripts.is_watched.store(false, Ordering::Relaxed);
+        if before == Stage::Busy && self.env.shared.long_scripts.busy_kind().is_none() {
+            self.env.shared.long_scripts.is_watched.store(false, Ordering::Relaxed);
         }
         if stage != Stage::Blocking {
             self.notify_all(io, || Notice::LongScriptsChanged);
@@ -105,12 +105,12 @@ impl Shard {
 
     /// Fails with BUSY while any script of the node is past `busy-reply-threshold`.
     pub(in crate::shard) fn check_node_not_busy(&self) -> Outcome {
-        self.shared.long_scripts.busy_kind().map_or(Ok(()), |kind| Err(kind.busy()))
+        self.env.shared.long_scripts.busy_kind().map_or(Ok(()), |kind| Err(kind.busy()))
     }
 
     /// Fails with BUSY on a primary that its Sentinels may have replaced because of a busy script.
     pub(in crate::shard) fn check_writes_while_busy(&self) -> Outcome {
-        let is_watched = self.shared.long_scripts.is_watched.load(Ordering::Relaxed);
-        if is_watched && self.role() == Role::Primary { self.check_node_not_busy() } else { Ok(()) }
+        let is_watched = self.env.shared.long_scripts.is_watched.load(Ordering::Relaxed);
+        if is_watched && self.env.role == Role::Primary { self.check_node_not_busy() } else { Ok(()) }
     }
 }

@@ -195,22 +195,22 @@ impl Shard {
             self.metrics.stats.counters.coordinated_commands += 1;
         }
         let started = self.metrics.command_began();
-        client.wrote |= !self.commands.get(id).flags.has(Flags::READONLY);
+        client.wrote |= !self.env.commands.get(id).flags.has(Flags::READONLY);
         if self.gates.monitors {
             self.feed_monitors(io, client, id, args);
         }
-        if !in_block && let Some(core) = self.shard_of_script(id, args).filter(|core| *core != self.id) {
+        if !in_block && let Some(core) = self.shard_of_script(id, args).filter(|core| *core != self.env.id) {
             let mut batch = self.await_script(client, core, id, args);
             batch.user = client.session.restricted_user().map(|user| user.name().into());
             self.metrics.stats.counters.remote_commands_sent += 1;
             return io.post(core, Message::Requests(batch));
         }
         let user = client.session.restricted_user().cloned();
-        let mut ending = match self.invoke(self.id, client.origin(), user, id, args, in_block) {
+        let mut ending = match self.invoke(self.env.id, client.origin(), user, id, args, in_block) {
             Ok(invocation) => match self.begin_script(io, &invocation, args) {
                 Progress::Ended(ending) => ending,
                 progress => {
-                    let batch = self.await_script(client, self.id, id, args);
+                    let batch = self.await_script(client, self.env.id, id, args);
                     self.flush_deferred_pushes(client);
                     return self.adopt_script(io, invocation, batch, started, progress);
                 }
@@ -231,7 +231,7 @@ impl Shard {
     /// Returns whether a batch holds a script, which always travels alone.
     #[inline]
     pub(super) fn is_script(&self, batch: &Batch) -> bool {
-        matches!(&batch.requests[..], [only] if source_of(self.commands.get(only.command)).is_some())
+        matches!(&batch.requests[..], [only] if source_of(self.env.commands.get(only.command)).is_some())
     }
 
     /// Runs a script from another shard's client whose declared keys are all here.
@@ -252,11 +252,11 @@ impl Shard {
 
     /// Returns the shard that owns all the declared keys, if there is one.
     fn shard_of_script(&self, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
-        if self.slots.owns_all_slots(self.id) {
-            return Some(self.id);
+        if self.env.slots.owns_all_slots(self.env.id) {
+            return Some(self.env.id);
         }
-        let keys = key_count(self.commands.get(id), args).ok()?;
-        let mut cores = declared_keys(args, keys).map(|key| self.slots.shard_of_key(key));
+        let keys = key_count(self.env.commands.get(id), args).ok()?;
+        let mut cores = declared_keys(args, keys).map(|key| self.env.slots.shard_of_key(key));
         cores.next().filter(|first| cores.all(|core| core == *first))
     }
 
@@ -279,7 +279,7 @@ impl Shard {
         args: &Args<'_>,
         in_block: bool,
     ) -> Result<Invocation, Error> {
-        let command = self.commands.get(id);
+        let command = self.env.commands.get(id);
         let Some(source) = source_of(command) else { unreachable!("{} runs no script", command.name) };
         if self.scripts.pending.len() >= MAX_PENDING_SCRIPTS && !origin.from_primary {
             return Err(Error::text("ERR Too many scripts are waiting"));
@@ -369,7 +369,7 @@ impl Shard {
     fn advance(&mut self, io: &mut ShardIo, invocation: &Invocation, mut attempt: Attempt) -> Progress {
         match self.run_slice(io, invocation, &mut attempt) {
             Ok(()) => {
-                let delivers = attempt.footprint.has_receivers && self.slots.shard_count() > 1 && !invocation.in_block;
+                let delivers = attempt.footprint.has_receivers && self.env.slots.shard_count() > 1 && !invocation.in_block;
                 let reply_needs_fsync = self.commit(io, invocation, attempt.footprint);
                 let ending = Ending::Ran { run: attempt.run, reply_needs_fsync, denials: attempt.denials };
                 if delivers { Progress::Delivering(ending) } else { Progress::Ended(ending) }

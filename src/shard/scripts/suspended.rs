@@ -89,7 +89,7 @@ impl Shard {
         started: u64,
         progress: Progress,
     ) {
-        let is_function = matches!(self.commands.get(invocation.id).handler, Handler::Server(Server::Fcall));
+        let is_function = matches!(self.env.commands.get(invocation.id).handler, Handler::Server(Server::Fcall));
         let status = self.scripts.pending.insert(Status {
             kind: if is_function { ScriptKind::Function } else { ScriptKind::Eval },
             args: if is_function { batch.args(&batch.requests[0]).to_owned() } else { OwnedArgs::default() },
@@ -194,7 +194,7 @@ impl Shard {
             Progress::Delivering(ending) => {
                 self.end_busy(io, &mut job);
                 self.post_publications(io);
-                let Some((core, tasks)) = self.executor() else { return };
+                let Some((core, tasks)) = self.env.executor() else { return };
                 tasks.spawn(async move {
                     on_all(&core, |_, _| ()).await;
                     core.with(|shard, io| shard.finish_script(io, *job, ending));
@@ -209,7 +209,7 @@ impl Shard {
 
     fn lock_for_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
         let Invocation { client_shard: core, origin, keys, .. } = job.invocation;
-        let mut plan = Plan::new(&self.slots, origin.socket).with_client_shard(core);
+        let mut plan = Plan::new(&self.env.slots, origin.socket).with_client_shard(core);
         job.awaits = Some(Awaited::Locks(scope));
         if scope == Scope::WholeNode {
             plan.all(Mode::Exclusive);
@@ -230,7 +230,7 @@ impl Shard {
             self.begin_transaction(io, fetch.plan, Work::Script(job));
             return;
         }
-        let Some((core, tasks)) = self.executor() else { return };
+        let Some((core, tasks)) = self.env.executor() else { return };
         self.scripts.waiting_for_turn += 1;
         tasks.spawn(async move {
             // Yield before a task too, since the task may finish without ever waiting.
@@ -268,7 +268,7 @@ impl Shard {
         let status = &mut self.scripts.pending[job.status];
         status.wrote = footprint.wrote;
         let (kind, running) = (status.kind, status.running_since.get_or_insert_with(Instant::now).elapsed());
-        let threshold = Duration::from_millis(self.config.busy_reply_threshold);
+        let threshold = Duration::from_millis(self.env.config.busy_reply_threshold);
         if threshold.is_zero() || running < threshold {
             if running >= SCRIPT_LONG_AFTER && status.stage == Stage::Unnoticed && footprint.holds_anything() {
                 self.set_script_stage(io, job.status, Stage::Blocking);
@@ -285,12 +285,12 @@ impl Shard {
         }
         let (tickets, transactions) = footprint.locks();
         let of_block = self.whole_node_transaction().filter(|_| job.invocation.in_block);
-        let mut locks: Vec<_> = tickets.iter().map(|ticket| (self.id, *ticket)).collect();
+        let mut locks: Vec<_> = tickets.iter().map(|ticket| (self.env.id, *ticket)).collect();
         transactions.chain(of_block).for_each(|transaction| locks.extend(self.tickets_of(transaction)));
         // An attempt only ever gains locks.
         if locks.len() > job.busy_locks {
             if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
-                self.shared.busy_scripts.fetch_add(1, Ordering::Relaxed);
+                self.env.shared.busy_scripts.fetch_add(1, Ordering::Relaxed);
             }
             locks.into_iter().for_each(|(core, ticket)| self.notify(io, core, Notice::LockIsBusy(ticket, kind)));
         }
@@ -303,7 +303,7 @@ impl Shard {
         self.set_script_stage(io, job.status, Stage::Unnoticed);
         self.scripts.pending[job.status].running_since = None;
         if std::mem::take(&mut job.busy_locks) > 0 {
-            self.shared.busy_scripts.fetch_sub(1, Ordering::Relaxed);
+            self.env.shared.busy_scripts.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }

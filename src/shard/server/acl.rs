@@ -35,7 +35,7 @@ const NOT_SAVED: Error =
 
 impl Shard {
     pub(super) fn acl_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        match self.commands.get(id).name {
+        match self.env.commands.get(id).name {
             "setuser" => self.start_call(client, id, args, set_user),
             "deluser" => self.start_call(client, id, args, delete_users),
             "load" => self.start_call(client, id, args, load),
@@ -65,7 +65,7 @@ impl Shard {
             ("cat", 3) => {
                 let unknown = || Error::concat(&[b"ERR Unknown category '", clipped(args.get(2)), b"'"]);
                 let category = Acl::by_name(args.get(2)).ok_or_else(unknown)?;
-                write_list(out, self.commands.in_category(category).map(|id| self.commands.full_name(id)));
+                write_list(out, self.env.commands.in_category(category).map(|id| self.env.commands.full_name(id)));
             }
             ("genpass", 2 | 3) => out.bulk_str(&generate_password(args.opt(2))?),
             ("dryrun", _) => self.dry_run(client, args, out)?,
@@ -81,8 +81,8 @@ impl Shard {
         let mut command = OwnedArgs::default();
         (3..args.len()).for_each(|index| command.push_from(args, index));
         let command = command.args();
-        let id = self.commands.lookup(&command).ok_or_else(|| not_found(b"Command", 3))?;
-        self.commands.check(id, &command)?;
+        let id = self.env.commands.lookup(&command).ok_or_else(|| not_found(b"Command", 3))?;
+        self.env.commands.check(id, &command)?;
         match user.check(&self.acl_request(id, &command, client.session.database)) {
             Ok(()) => out.ok(),
             Err(denial) => out.bulk(&denial.explain()),
@@ -91,11 +91,11 @@ impl Shard {
     }
 
     fn acl_compiler(&self) -> Compiler<'_> {
-        Compiler { commands: &self.commands, config: &self.config }
+        Compiler { commands: &self.env.commands, config: &self.env.config }
     }
 
     fn acl_file(&self) -> Result<&Path, Error> {
-        if self.config.aclfile.is_empty() { Err(NO_FILE) } else { Ok(Path::new(&self.config.aclfile)) }
+        if self.env.config.aclfile.is_empty() { Err(NO_FILE) } else { Ok(Path::new(&self.env.config.aclfile)) }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::tracking::Mode;
 
 impl Shard {
     pub(super) fn client_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        match self.commands.get(id).name {
+        match self.env.commands.get(id).name {
             "list" => self.start_call(client, id, args, list),
             "kill" => self.start_call(client, id, args, kill),
             "pause" => self.start_call(client, id, args, pause),
@@ -47,7 +47,7 @@ impl Shard {
     /// Runs the subcommands that read or set an attribute of the calling client.
     fn client_attribute(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>, out: &mut Out) -> Outcome {
         let mut writer = Writer::new(out, client.session.proto);
-        match self.commands.get(id).name {
+        match self.env.commands.get(id).name {
             "id" => writer.int(client.id as i64),
             "getname" if client.identity.name.is_empty() => writer.null(),
             "getname" => writer.bulk_str(&client.identity.name),
@@ -75,7 +75,7 @@ impl Shard {
                 client.identity.follows_redirects |= (2..args.len()).any(|at| args.is(at, "redirect"));
                 writer.ok();
             }
-            "asking" if !(self.gates.cluster || self.config.core_endpoints) => {
+            "asking" if !(self.gates.cluster || self.env.config.core_endpoints) => {
                 return Err(crate::shard::cluster::NOT_ENABLED);
             }
             "asking" => {
@@ -156,8 +156,8 @@ impl Shard {
             laddr: client.local_address(),
             fd,
             name: client.identity.name.clone(),
-            age: self.now_ms.saturating_sub(client.identity.connected_ms) / 1000,
-            idle: self.now_ms.saturating_sub(client.traffic.active_ms) / 1000,
+            age: self.env.now_ms.saturating_sub(client.identity.connected_ms) / 1000,
+            idle: self.env.now_ms.saturating_sub(client.traffic.active_ms) / 1000,
             flags,
             follows_redirects: client.identity.follows_redirects,
             db: client.session.database,
@@ -180,7 +180,7 @@ impl Shard {
                 read: !client.paused_by.any() || client.paused_by == PauseReason::MOVING || is_running,
                 write: client.output.sending_bytes > 0,
             },
-            command: client.traffic.last_command.map(|id| self.commands.full_name(id).to_owned()),
+            command: client.traffic.last_command.map(|id| self.env.commands.full_name(id).to_owned()),
             user: client.session.user().map(|user| user.name().to_owned()),
             redirect: Some(redirection(client.tracking.as_deref())),
             proto: client.session.proto,
@@ -190,7 +190,7 @@ impl Shard {
             sent_bytes: client.traffic.sent_bytes,
             // A running command is counted only when it has finished.
             commands: client.traffic.commands.saturating_sub(is_running.into()),
-            shard: self.id,
+            shard: self.env.id,
         }
     }
 
@@ -244,7 +244,7 @@ impl Shard {
 fn with_existing<R>(call: &Call, parse: impl FnOnce(&FilterContext<'_>) -> R) -> R {
     call.here(|shard, _| {
         let is_user = &|user: &[u8]| shard.access.users.get(user).is_some();
-        parse(&FilterContext { databases: shard.config.databases as usize, is_user })
+        parse(&FilterContext { databases: shard.env.config.databases as usize, is_user })
     })
 }
 
@@ -264,7 +264,7 @@ async fn list(call: Rc<Call>) -> Result<Out, Error> {
 /// Returns the control executor's connections as CLIENT LIST entries.
 pub(super) async fn links(call: &Call) -> Result<Vec<ClientInfo>, Error> {
     let status = replication::status(call).await?;
-    let (now_ms, executor) = call.here(|shard, _| (shard.now(), shard.shards()));
+    let (now_ms, executor) = call.here(|shard, _| (shard.env.now_ms, shard.env.shards()));
     let mut links: Vec<ClientInfo> = status.replicas.iter().map(|replica| describe_replica(replica, now_ms)).collect();
     let connected = status.link.as_ref().filter(|link| link.state == LinkState::Connected);
     links.extend(connected.map(|link| describe_primary(link, now_ms)));
@@ -334,7 +334,7 @@ pub(super) async fn kill_links(call: &Call, links: impl Iterator<Item = ClientIn
 }
 
 async fn pause(call: Rc<Call>) -> Result<Out, Error> {
-    let now_ms = call.here(|shard, _| shard.now());
+    let now_ms = call.here(|shard, _| shard.env.now_ms);
     let request = PauseRequest::parse(&call.args(), now_ms as i64)?;
     if request.until_ms > 0 {
         let pause = Pause { until_ms: request.until_ms as u64, writes_only: request.mode == PauseMode::Write };

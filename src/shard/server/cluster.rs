@@ -26,7 +26,7 @@ const INVALID_SLOT: Error = Error::text("ERR Invalid slot");
 const INVALID_SLOT_OR_COUNT: Error = Error::text("ERR Invalid slot or number of keys");
 
 pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let (name, config) = call.here(|shard, _| (shard.commands.get(id).name, shard.config.clone()));
+    let (name, config) = call.here(|shard, _| (shard.env.commands.get(id).name, shard.env.config.clone()));
     match name {
         "setslot" if call.applied => follow_set_slot(&call).await,
         "flushslot" if call.applied || config.cluster_enabled => flush_slot(call).await,
@@ -46,7 +46,7 @@ pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 
 /// Passes a subcommand of CLUSTER or DEBUG to the cluster state machine.
 pub(super) async fn ask_cluster_state_machine(call: &Call, name: &'static str) -> Result<Out, Error> {
-    if !call.here(|shard, _| shard.config.cluster_enabled) {
+    if !call.here(|shard, _| shard.env.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
     let viewer = viewer(call).await;
@@ -92,7 +92,7 @@ async fn has_keys(call: &Call, name: &str) -> bool {
 /// Applies a SETSLOT from the primary, since Valkey replicates it. It changes no data, so a failure does not break the
 /// stream.
 async fn follow_set_slot(call: &Call) -> Result<Out, Error> {
-    let follows = call.here(|shard, _| shard.config.cluster_enabled && shard.role() != Role::Restoring);
+    let follows = call.here(|shard, _| shard.env.config.cluster_enabled && shard.env.role != Role::Restoring);
     if follows && let Err(error) = ask_cluster_state_machine(call, "setslot").await {
         warn!("A CLUSTER SETSLOT of the primary has no effect here: {}", String::from_utf8_lossy(error.message()));
     }
@@ -173,18 +173,18 @@ async fn describe_shards_as_nodes(call: &Call, name: &str) -> Result<Out, Error>
 
 impl Shard {
     fn cluster_view(&self, local_ip: Option<IpAddr>) -> ClusterView {
-        let announced = &self.config.cluster_announce_ip;
+        let announced = &self.env.config.cluster_announce_ip;
         let host = if announced.is_empty() {
             local_ip.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
         } else {
             announced.clone()
         };
-        let nodes = (0..self.shards()).map(|shard| ShardNode {
-            id: self.shared.of(shard).node_id.clone(),
+        let nodes = (0..self.env.shards()).map(|shard| ShardNode {
+            id: self.env.shared.of(shard).node_id.clone(),
             // Start-up and CONFIG SET reject a base that leaves no port.
-            port: self.config.core_port(shard as u32).unwrap_or(0),
-            slots: self.slots.range_of(shard),
+            port: self.env.config.core_port(shard as u32).unwrap_or(0),
+            slots: self.env.slots.range_of(shard),
         });
-        ClusterView::of_shards(host, nodes.collect(), self.id, 0)
+        ClusterView::of_shards(host, nodes.collect(), self.env.id, 0)
     }
 }

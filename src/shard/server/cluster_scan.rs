@@ -123,7 +123,7 @@ impl Shard {
     /// Returns the fingerprint of this process, since positions depend on its hash seed. It is longer than Valkey's six
     /// characters, so the two never collide.
     fn scan_fingerprint(&self) -> String {
-        self.shared.run_id.chars().take(10).collect()
+        self.env.shared.run_id.chars().take(10).collect()
     }
 }
 

@@ -17,11 +17,11 @@ use crate::shard::server::reconfigure;
 
 pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
-    let name = call.here(|shard, _| shard.commands.get(id).name);
+    let name = call.here(|shard, _| shard.env.commands.get(id).name);
     match name {
         "get" => {
             let patterns: Vec<&[u8]> = args.iter_from(2).collect();
-            let found = call.here(|shard, _| config::get(&shard.config, &patterns));
+            let found = call.here(|shard, _| config::get(&shard.env.config, &patterns));
             return build_reply(call.proto, |out| {
                 out.map(found.len());
                 for (name, value) in &found {
@@ -42,7 +42,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
                 shard.metrics.stats.reset();
                 shard.metrics.slots.reset_where(|_| true);
                 shard.data.keyspace.reset_stats();
-                shard.shared.scripts.reset_stats();
+                shard.env.shared.scripts.reset_stats();
             })
             .await;
             reset.await;
@@ -82,7 +82,7 @@ impl Shard {
     /// Whether a client may call DEBUG.
     pub(in crate::shard) fn may_debug(&self, client: &Client) -> bool {
         let origin = if is_local(client) { Origin::Local } else { Origin::Remote };
-        Config::permits(self.config.enable_debug_command, origin)
+        Config::permits(self.env.config.enable_debug_command, origin)
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster::ask_cluster_state_machine;
+use crate::shard::send_to_control;
 use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
@@ -121,12 +122,12 @@ async fn sleep(call: &Call) -> Result<Out, Error> {
     let args = call.args();
     let seconds = parse_f64(args.get(2)).filter(|seconds| (0.0..1e6).contains(seconds)).ok_or(Error::NotFloat)?;
     let pause = Duration::from_secs_f64(seconds);
-    let own = call.here(|shard, _| shard.id);
+    let own = call.here(|shard, _| shard.env.id);
     let others = (0..call.shards()).filter(|shard| *shard != own);
     let others: Vec<_> = others.map(|shard| ask(&call.core, shard, move |_, _| std::thread::sleep(pause))).collect();
     call.here(|shard, io| {
-        if shard.config.cluster_enabled {
-            shard.send_to_control(io, Control::Cluster(ClusterControl::Sleep(pause)));
+        if shard.env.config.cluster_enabled {
+            send_to_control(io, Control::Cluster(ClusterControl::Sleep(pause)));
         }
     });
     // Messages are sent at the end of a tick, so yield before this executor sleeps.
@@ -180,7 +181,7 @@ async fn core_slots(call: &Call) -> Result<Out, Error> {
             return Err(Error::text("ERR slots cannot move in a transaction"));
         }
         let target = parse_slot_map(&args, call.shards())?;
-        if args.len() > 2 + call.shards() && call.here(|shard, _| shard.config.core_endpoints) {
+        if args.len() > 2 + call.shards() && call.here(|shard, _| shard.env.config.core_endpoints) {
             return Err(Error::text("ERR a core with an endpoint has one range of slots, so none can be pinned"));
         }
         move_slots(&call.core, &target, Need::Required).await?;
@@ -249,7 +250,7 @@ async fn populate(call: &Call) -> Result<Out, Error> {
     let count = amount(args.get(2))?;
     let prefix: Arc<[u8]> = args.opt(3).unwrap_or(b"key").into();
     let size = args.opt(4).map_or(Ok(0), amount)?;
-    if size as u64 > call.here(|shard, _| shard.config.max_bulk_bytes()) {
+    if size as u64 > call.here(|shard, _| shard.env.config.max_bulk_bytes()) {
         return Err(STRING_TOO_LONG);
     }
     let key_bytes = prefix.len() + size + MIN_KEY_BYTES;
@@ -334,7 +335,7 @@ impl Shard {
     /// Creates the keys that belong to this shard and do not exist yet.
     fn populate(&mut self, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
         let slots = self.data.keyspace.slots().clone();
-        let mut view = self.data.view(database, self.now_ms, false);
+        let mut view = self.data.view(database, self.env.now_ms, false);
         for number in numbers {
             let digits = number.to_string();
             let key = [prefix, b":", digits.as_bytes()].concat();
@@ -351,7 +352,7 @@ impl Shard {
     fn describe_object(&mut self, database: usize, key: &[u8]) -> Option<String> {
         // As in Redis, an expired key that has not been removed yet is shown.
         self.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
-        let meta = self.data.view(database, self.now_ms, false).meta(key);
+        let meta = self.data.view(database, self.env.now_ms, false).meta(key);
         self.reset_expiry_mode();
         let meta = meta?;
         let idle_s = meta.idle_ms / 1000;
@@ -360,12 +361,12 @@ impl Shard {
             meta.bytes,
             meta.encoding,
             meta.bytes,
-            (self.now_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
+            (self.env.now_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
         ))
     }
 
     fn value_digest(&mut self, database: usize, key: &[u8]) -> Digest {
-        let mut view = self.data.view(database, self.now_ms, false);
+        let mut view = self.data.view(database, self.env.now_ms, false);
         let expires = view.expire_at_ms(key).flatten().into();
         view.value(key).map_or_else(Digest::default, |value| digest::value_digest(value, expires))
     }
@@ -382,7 +383,7 @@ impl Shard {
                     database,
                     cursor,
                     usize::MAX,
-                    self.now_ms,
+                    self.env.now_ms,
                     |key, value, expiry| {
                         any = true;
                         joined.join(&digest::key_digest(key, value, expiry.into()));
@@ -406,7 +407,7 @@ impl Shard {
             .map(|database| {
                 format!(
                     "shard{}:db{database}:keys={},segments={},table_bytes={}\n",
-                    self.id,
+                    self.env.id,
                     self.data.keyspace.len(database),
                     self.data.keyspace.segments(database),
                     self.data.keyspace.overhead_bytes(database)

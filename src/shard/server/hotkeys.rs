@@ -16,7 +16,7 @@ use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all, build_reply};
 use crate::shard::pipeline::metrics::read_times;
 
 pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let (name, mode) = call.here(|shard, _| (shard.commands.get(id).name, shard.mode()));
+    let (name, mode) = call.here(|shard, _| (shard.env.commands.get(id).name, shard.mode()));
     match name {
         "start" => {
             let options = Options::parse(&call.args(), mode);

@@ -71,7 +71,7 @@ pub async fn info(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 pub async fn memory(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let name = call.here(|shard, _| shard.commands.get(id).name);
+    let name = call.here(|shard, _| shard.env.commands.get(id).name);
     if name == "purge" {
         call.on_all(|shard, _| shard.compact_memory()).await;
         return call.ok();
@@ -101,11 +101,11 @@ async fn gather(call: &Call) -> Result<NodeInfo, Error> {
 impl Shard {
     /// Returns the full command names, indexed by id.
     pub(super) fn command_names(&self) -> Vec<String> {
-        (0..self.commands.count()).map(|id| self.commands.full_name(CommandId(id as u16)).to_owned()).collect()
+        (0..self.env.commands.count()).map(|id| self.env.commands.full_name(CommandId(id as u16)).to_owned()).collect()
     }
 
     fn report(&mut self, io: &mut ShardIo) -> Report {
-        let now_ms = self.now_ms;
+        let now_ms = self.env.now_ms;
         let above_limit = self.sample_time_above_limit();
         let mut stats = self.metrics.stats.clone();
         let keys = self.data.keyspace.stats();
@@ -179,12 +179,12 @@ impl Shard {
     }
 
     fn node_info(&self, driver: DriverKind, used: u64, reports: &[Report], status: Status) -> NodeInfo {
-        let mut stats = ShardStats::new(self.commands.count());
+        let mut stats = ShardStats::new(self.env.commands.count());
         for report in reports {
             stats.merge(&report.stats);
         }
         let total = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
-        let config: &Config = &self.config;
+        let config: &Config = &self.env.config;
         NodeInfo {
             server: ServerInfo {
                 shutdown_in_milliseconds: status.shutdown_in.map(|time| time.as_millis() as u64),
@@ -209,13 +209,13 @@ impl Shard {
             memory: self.memory_info(used, reports, &status),
             persistence: PersistenceInfo {
                 changes_since_last_save: total(|report| report.changes)
-                    .saturating_sub(self.shared.saved_changes.load(Ordering::Relaxed)),
-                last_save_time: self.shared.last_save_s.load(Ordering::Relaxed),
+                    .saturating_sub(self.env.shared.saved_changes.load(Ordering::Relaxed)),
+                last_save_time: self.env.shared.last_save_s.load(Ordering::Relaxed),
                 snapshot: reports.iter().filter_map(|report| report.snapshot).reduce(SnapshotInfo::merge),
                 last_snapshot_s: reports.iter().filter_map(|report| report.last_snapshot_s).max(),
             },
             gauges: StatGauges {
-                journal_pending_bytes: self.shared.sequencer.unmerged_bytes() as u64,
+                journal_pending_bytes: self.env.shared.sequencer.unmerged_bytes() as u64,
                 expired_stale_percent: total(|report| report.stale_basis_points) as f64 / 100.0 / reports.len() as f64,
                 pubsub_channels: self.pubsub.registry.names(Kind::Channel).len() as u64,
                 pubsub_patterns: self.pubsub.registry.names(Kind::Pattern).len() as u64,
@@ -233,9 +233,9 @@ impl Shard {
             command_names: self.command_names(),
             latency_percentiles: config.latency_tracking_info_percentiles.clone(),
             databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
-            active_shards: self.shared.active_shards(),
+            active_shards: self.env.shared.active_shards(),
             balance: BalanceInfo {
-                slot_map: self.slots.to_string(),
+                slot_map: self.env.slots.to_string(),
                 ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()
             },
             shards: reports.iter().map(shard_info).collect(),
@@ -245,10 +245,10 @@ impl Shard {
     }
 
     fn replication_info(&self, status: Status) -> ReplicationInfo {
-        let config: &Config = &self.config;
+        let config: &Config = &self.env.config;
         let counts = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
         ReplicationInfo {
-            good_replicas: counts.then(|| self.shared.good_replicas.load(Ordering::Relaxed) as u64),
+            good_replicas: counts.then(|| self.env.shared.good_replicas.load(Ordering::Relaxed) as u64),
             priority: config.replica_priority,
             read_only: config.replica_read_only,
             announced: config.replica_announced,
@@ -258,7 +258,7 @@ impl Shard {
     }
 
     fn server_info(&self, driver: DriverKind) -> ServerInfo {
-        let config: &Config = &self.config;
+        let config: &Config = &self.env.config;
         let now_us = clock::unix_us();
         let hz = u64::from(config.hz.clamp(1, 500));
         let mut listeners = Vec::new();
@@ -281,11 +281,11 @@ impl Shard {
             io_driver: driver.name(),
             process_id: std::process::id(),
             supervised: config.supervised.name().into(),
-            run_id: self.shared.run_id.clone(),
+            run_id: self.env.shared.run_id.clone(),
             tcp_port: config.main_port(),
             certificates: config.tls.as_ref().map(|tls| tls.certificates().clone()),
             time_us: now_us,
-            uptime_seconds: self.shared.started.elapsed().as_secs(),
+            uptime_seconds: self.env.shared.started.elapsed().as_secs(),
             hz,
             configured_hz: config.hz.into(),
             lru_clock: (now_us / 1_000_000) as u32 & 0x00ff_ffff,
@@ -318,15 +318,15 @@ impl Shard {
             used,
             rss,
             lua: reports.iter().map(|report| report.lua_bytes as u64).sum(),
-            scripts: self.shared.scripts.stats(),
+            scripts: self.env.shared.scripts.stats(),
             peak: memory::peak_bytes() as u64,
-            startup: self.shared.startup_memory.load(Ordering::Relaxed) as u64,
+            startup: self.env.shared.startup_memory.load(Ordering::Relaxed) as u64,
             allocator_allocated: used,
             allocator_active: rss,
             allocator_resident: rss,
             total_system: sys::total_system_bytes(),
-            maxmemory: self.config.maxmemory,
-            maxmemory_policy: self.config.maxmemory_policy.name(),
+            maxmemory: self.env.config.maxmemory,
+            maxmemory_policy: self.env.config.maxmemory_policy.name(),
             allocator: "mimalloc",
             cluster_links: status.bus_bytes as u64,
             cluster_slot_import: status.slot_import_bytes as u64,

@@ -42,7 +42,7 @@ enum Freeing {
 /// Parses the optional SYNC or ASYNC argument of FLUSHALL and FLUSHDB.
 fn freeing(call: &Call) -> Result<Freeing, Error> {
     let args = call.args();
-    let lazy = call.here(|shard, _| shard.config.lazyfree_lazy_user_flush);
+    let lazy = call.here(|shard, _| shard.env.config.lazyfree_lazy_user_flush);
     match args.len() {
         1 if lazy => Ok(Freeing::Background),
         1 => Ok(Freeing::Now),
@@ -54,7 +54,7 @@ fn freeing(call: &Call) -> Result<Freeing, Error> {
 
 pub async fn flush_all(call: Rc<Call>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
-    let databases = call.here(|shard, _| shard.config.databases as usize);
+    let databases = call.here(|shard, _| shard.env.config.databases as usize);
     let lock = call.lock_all(Mode::Exclusive).await?;
     let changes = flush(&call, 0..databases).await;
     // Sent under the lock, so that every snapshot of later writes counts as newer than the empty one.
@@ -128,7 +128,7 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
             let mut found = Vec::new();
             let mut cursor = 0;
             loop {
-                let now_ms = shard.now();
+                let now_ms = shard.env.now_ms;
                 let next =
                     shard.data.keyspace.scan(database, cursor, usize::MAX, now_ms, |ScannedKey { key, is_due, .. }| {
                         if !is_due
@@ -289,14 +289,14 @@ pub fn write_page(call: &Call, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Er
 impl Shard {
     fn scan(&mut self, database: usize, cursor: u64, end: u16, count: usize, options: &ScanOptions) -> Page {
         let (mut keys, mut due, mut passed) = (Vec::new(), Vec::new(), 0);
-        let next = self.data.keyspace.scan_below(database, cursor, end, count, self.now_ms, |met| {
+        let next = self.data.keyspace.scan_below(database, cursor, end, count, self.env.now_ms, |met| {
             passed += 1;
             if options.wants(&met) && !self.data.importing.hides(met.key) {
                 if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());
             }
         });
         // As with any command, expired keys are removed when they are encountered.
-        let mut view = self.data.view(database, self.now_ms, false);
+        let mut view = self.data.view(database, self.env.now_ms, false);
         due.iter().for_each(|key| {
             view.exists(key);
         });

@@ -27,7 +27,7 @@ pub async fn commandlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 }
 
 async fn log_command(call: &Call, id: CommandId, kind: &[u8]) -> Result<Out, Error> {
-    let name = call.here(|shard, _| shard.commands.get(id).name);
+    let name = call.here(|shard, _| shard.env.commands.get(id).name);
     let count = if name == "get" { commandlog::parse_get(call.args().opt(2))? } else { 0 };
     let kind = Kind::parse(kind)?;
     if name == "reset" {
@@ -47,7 +47,7 @@ async fn log_command(call: &Call, id: CommandId, kind: &[u8]) -> Result<Out, Err
 
 pub async fn latency(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
-    let name = call.here(|shard, _| shard.commands.get(id).name);
+    let name = call.here(|shard, _| shard.env.commands.get(id).name);
     match name {
         "histogram" => return histogram(&call).await,
         "reset" => {
@@ -59,7 +59,7 @@ pub async fn latency(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         _ => {}
     }
     let monitors = call.on_all(|shard, _| shard.metrics.latency.clone()).await;
-    let mut merged = LatencyMonitor::new(call.here(|shard, _| shard.config.latency_monitor_threshold));
+    let mut merged = LatencyMonitor::new(call.here(|shard, _| shard.env.config.latency_monitor_threshold));
     for monitor in &monitors {
         merged.merge(monitor);
     }
@@ -77,7 +77,7 @@ pub async fn latency(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 async fn histogram(call: &Call) -> Result<Out, Error> {
     let args = call.args();
     let stats = call.on_all(|shard, _| shard.metrics.stats.clone()).await;
-    let (names, mut merged) = call.here(|shard, _| (shard.command_names(), ShardStats::new(shard.commands.count())));
+    let (names, mut merged) = call.here(|shard, _| (shard.command_names(), ShardStats::new(shard.env.commands.count())));
     for one in &stats {
         merged.merge(one);
     }
@@ -91,9 +91,9 @@ async fn histogram(call: &Call) -> Result<Out, Error> {
 
 fn doctor_input(call: &Call) -> DoctorInput {
     call.here(|shard, _| DoctorInput {
-        unix_time_seconds: shard.now() / 1000,
-        slowlog_slower_than_us: shard.config.slowlog_log_slower_than,
-        hz: shard.config.hz.into(),
+        unix_time_seconds: shard.env.now_ms / 1000,
+        slowlog_slower_than_us: shard.env.config.slowlog_log_slower_than,
+        hz: shard.env.config.hz.into(),
         anon_huge_pages: memory::huge_page_bytes(),
     })
 }

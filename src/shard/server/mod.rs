@@ -56,8 +56,8 @@ impl Shard {
         server: Server,
         args: &Args<'_>,
     ) {
-        if self.commands.is_help(id) {
-            let container = self.commands.container(id);
+        if self.env.commands.is_help(id) {
+            let container = self.env.commands.container(id);
             return self.answer(client, id, args, |_, client, out| {
                 introspect::write_help(container, &mut Writer::new(out, client.session.proto));
                 Ok(())
@@ -114,7 +114,7 @@ impl Shard {
             Server::WaitAof => self.wait_for_disks(io, client, id, args),
             Server::Time => self.answer(client, id, args, |_, client, out| session::time(client, out)),
             Server::LastSave => self.answer(client, id, args, |shard, client, out| {
-                Writer::new(out, client.session.proto).int(shard.shared.last_save_s.load(Ordering::Relaxed) as i64);
+                Writer::new(out, client.session.proto).int(shard.env.shared.last_save_s.load(Ordering::Relaxed) as i64);
                 Ok(())
             }),
             Server::Lolwut => self.answer(client, id, args, |_, client, out| {
@@ -122,11 +122,11 @@ impl Shard {
             }),
             Server::Acl => self.acl_command(client, id, args),
             Server::Modules => self.answer(client, id, args, |shard, client, out| {
-                module(shard.commands.get(id).name, &mut Writer::new(out, client.session.proto))
+                module(shard.env.commands.get(id).name, &mut Writer::new(out, client.session.proto))
             }),
             Server::Command => self.answer(client, id, args, |shard, client, out| {
                 let mut out = Writer::new(out, client.session.proto).with_limit(shard.dispatch.max_reply_bytes);
-                introspect::execute(&shard.commands, id, args, &mut out)
+                introspect::execute(&shard.env.commands, id, args, &mut out)
             }),
             Server::Discard | Server::Exec | Server::Multi | Server::Unwatch | Server::Watch => {
                 self.transaction_command(io, client, id, server, args);
@@ -221,7 +221,7 @@ fn module(subcommand: &str, out: &mut Writer<'_>) -> Outcome {
 
 /// Runs a command that queries other shards, on behalf of a script. Returns `None` if the command needs a client.
 pub(super) async fn run_task(call: Rc<Call>, id: CommandId) -> Option<Result<Out, Error>> {
-    let Handler::Server(server) = call.here(|shard, _| shard.commands.get(id).handler) else {
+    let Handler::Server(server) = call.here(|shard, _| shard.env.commands.get(id).handler) else {
         return Some(sort::sort(call, id).await);
     };
     if call.here(|shard, _| shard.gates.cluster)

@@ -78,7 +78,7 @@ fn new_subscriptions(registry: &Registry, kind: Kind, client: SocketId, names: &
 
 /// Notifies every other shard of added or removed subscriptions, and waits until all have applied them.
 async fn announce(call: &Call, kind: Kind, names: Arc<[Bytes]>, change: Change) {
-    let owner = call.here(|shard, _| shard.id);
+    let owner = call.here(|shard, _| shard.env.id);
     call.on_all(move |shard, _| shard.on_subscription_change(owner, kind, &names, change)).await;
 }
 
@@ -110,7 +110,7 @@ impl Shard {
     // Other shards
 
     pub(in crate::shard) fn on_subscription_change(&mut self, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
-        if self.id != owner {
+        if self.env.id != owner {
             names.iter().for_each(|name| self.pubsub.registry.on_announcement(kind, name, owner, change));
         }
     }
@@ -177,7 +177,7 @@ impl Shard {
         let started = clock::ticks();
         let names = names(args);
         let fresh = new_subscriptions(&self.pubsub.registry, kind, client.socket, &names);
-        if self.shards() > 1 && !fresh.is_empty() {
+        if self.env.shards() > 1 && !fresh.is_empty() {
             return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
         }
         let mut out = Out::default();
@@ -201,7 +201,7 @@ impl Shard {
         let started = clock::ticks();
         let mut out = Out::default();
         let left = self.end_subscriptions(client, kind, args, &mut out);
-        if self.shards() == 1 || left.is_empty() {
+        if self.env.shards() == 1 || left.is_empty() {
             self.confirm(client, &out);
             return self.record_command(client, id, args, started, out.len());
         }
@@ -287,7 +287,7 @@ impl Shard {
     pub(super) fn pubsub_command(&self, proto: Proto, id: CommandId, args: &Args<'_>, out: &mut Out) -> Outcome {
         let registry = &self.pubsub.registry;
         let mut out = Writer::new(out, proto);
-        match self.commands.get(id).name {
+        match self.env.commands.get(id).name {
             "numpat" => out.int(registry.names(Kind::Pattern).len() as i64),
             "channels" => return write_names(registry, Kind::Channel, args, &mut out),
             "shardchannels" => return write_names(registry, Kind::ShardChannel, args, &mut out),

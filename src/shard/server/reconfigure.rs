@@ -88,11 +88,11 @@ where
 /// Runs CONFIG SET, applying all pairs or none. On failure, returns the error reply.
 pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
     let set = with_config_lock(core, move |core| async move {
-        let current = core.with(|shard, _| shard.config.clone());
+        let current = core.with(|shard, _| shard.env.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
         if is_changed("maxclients") {
-            let shards = core.with(|shard, _| shard.pending_shards.as_ref().map_or(shard.shards(), PendingShards::shards));
+            let shards = core.with(|shard, _| shard.pending_shards.as_ref().map_or(shard.env.shards(), PendingShards::shards));
             file_limit::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
         }
         // Reload even if the value is unchanged: the files may have been replaced.
@@ -156,7 +156,7 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
 /// Opens the configured listeners for newly added shards. The error text is meant for the operator.
 pub(in crate::shard) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Result<(), String> {
     let completed = with_config_lock(core, |core| async move {
-        let config = core.with(|shard, _| shard.config.clone());
+        let config = core.with(|shard, _| shard.env.config.clone());
         let held = on_all(&core, |_, io| listeners::held(io)).await;
         replace_listeners(&core, listeners::reopen(&config, &held)?).await;
         Ok(())
@@ -167,7 +167,7 @@ pub(in crate::shard) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Resu
 /// Records the node's primary in the configuration.
 pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>) {
     let noted = with_config_lock(core, move |core| async move {
-        let mut new = core.with(|shard, _| Config::clone(&shard.config));
+        let mut new = core.with(|shard, _| Config::clone(&shard.env.config));
         new.replicaof = primary;
         broadcast_config(&core, new).await;
     });
@@ -186,7 +186,7 @@ pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
 
 /// Returns the configuration to write to the file, including the current ACL users.
 pub(in crate::shard) fn with_users(shard: &Shard) -> Config {
-    let mut config = Config::clone(&shard.config);
+    let mut config = Config::clone(&shard.env.config);
     config.rewritten_users = Some(acl::file::directives(&shard.access.users, &config));
     // In a cluster, the node table records the primary.
     config.replicaof.take_if(|_| config.cluster_enabled);
@@ -196,17 +196,17 @@ pub(in crate::shard) fn with_users(shard: &Shard) -> Config {
 impl Shard {
     /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
     pub(in crate::shard) fn check_tls_files(&mut self) {
-        let interval_ms = u64::from(self.config.tls_auto_reload_interval) * 1000;
-        let is_due = interval_ms > 0 && self.now_ms.saturating_sub(self.config_lock.tls_checked_ms) >= interval_ms;
+        let interval_ms = u64::from(self.env.config.tls_auto_reload_interval) * 1000;
+        let is_due = interval_ms > 0 && self.env.now_ms.saturating_sub(self.config_lock.tls_checked_ms) >= interval_ms;
         if is_due
-            && self.id == 0
-            && self.config.tls.is_some()
-            && let Some((core, tasks)) = self.executor()
+            && self.env.id == 0
+            && self.env.config.tls.is_some()
+            && let Some((core, tasks)) = self.env.executor()
         {
             self.config_lock.tls_checked_ms = u64::MAX;
             tasks.spawn(async move {
                 reload_tls(&core).await;
-                core.with(|shard, _| shard.config_lock.tls_checked_ms = shard.now_ms);
+                core.with(|shard, _| shard.config_lock.tls_checked_ms = shard.env.now_ms);
             });
         }
     }
@@ -215,7 +215,7 @@ impl Shard {
 /// Reloads certificates and keys if they have changed. They are read outside the configuration lock, so that a slow
 /// disk cannot delay a failover.
 async fn reload_tls(core: &Rc<Core<Shard>>) {
-    let before = core.with(|shard, _| shard.config.clone());
+    let before = core.with(|shard, _| shard.env.config.clone());
     let loaded = match load_tls(core, before.clone()).await {
         Ok(loaded) => loaded,
         Err(reason) => return warn!("The TLS certificates in use are kept. {reason}"),
@@ -224,7 +224,7 @@ async fn reload_tls(core: &Rc<Core<Shard>>) {
         return;
     }
     let taken = with_config_lock(core, move |core| async move {
-        let mut new = core.with(|shard, _| Config::clone(&shard.config));
+        let mut new = core.with(|shard, _| Config::clone(&shard.env.config));
         // Otherwise CONFIG SET has loaded them in the meantime.
         if new.tls == before.tls {
             new.tls = loaded;

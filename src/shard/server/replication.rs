@@ -17,7 +17,7 @@ use crate::shard::control::{Control, Durability, WaitFor};
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::NO_FILE;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{send_to_control, Shard, ShardIo};
 
 const WAIT_ON_REPLICA: Error = Error::text(
     "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be \
@@ -168,7 +168,7 @@ impl Shard {
                 let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
                 let who = self.wait_for_replicas(io, client, id, args, TimeoutReply::Int(0));
                 let place = Durability::Memory;
-                self.send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
+                send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
             }
         }
     }
@@ -183,7 +183,7 @@ impl Shard {
                 let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
                 let who = self.wait_for_replicas(io, client, id, args, TimeoutReply::Pair(0, 0));
                 let place = Durability::Disk { local };
-                self.send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
+                send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
             }
         }
     }
@@ -197,30 +197,30 @@ impl Shard {
         let replicas = int(args.get(2))?;
         let replicas =
             usize::try_from(replicas).map_err(|_| Error::text("ERR value is out of range, must be positive"))?;
-        let until_ms = deadline_from_millis(args.get(3), self.now_ms)?;
-        if self.role().is_replica() {
+        let until_ms = deadline_from_millis(args.get(3), self.env.now_ms)?;
+        if self.env.role.is_replica() {
             return Err(WAITAOF_ON_REPLICA);
         }
-        if local && !self.config.appendonly {
+        if local && !self.env.config.appendonly {
             return Err(NO_FILE);
         }
-        Ok((local, replicas, until_ms.map_or(0, |until_ms| until_ms - self.now_ms)))
+        Ok((local, replicas, until_ms.map_or(0, |until_ms| until_ms - self.env.now_ms)))
     }
 
     /// Returns a target that covers all writes so far on any shard. It includes the client's own writes, since they
     /// have been answered.
     fn written_so_far(&mut self, io: &mut ShardIo) -> WaitFor {
         self.close_log(io);
-        WaitFor::Number(self.shared.sequencer.next())
+        WaitFor::Number(self.env.shared.sequencer.next())
     }
 
     fn parse_wait(&self, args: &Args<'_>) -> Result<(usize, u64), Error> {
-        if self.role().is_replica() {
+        if self.env.role.is_replica() {
             return Err(WAIT_ON_REPLICA);
         }
         let wanted = int(args.get(1))?;
-        let until_ms = deadline_from_millis(args.get(2), self.now_ms)?;
-        let timeout_ms = until_ms.map_or(0, |until_ms| until_ms - self.now_ms);
+        let until_ms = deadline_from_millis(args.get(2), self.env.now_ms)?;
+        let timeout_ms = until_ms.map_or(0, |until_ms| until_ms - self.env.now_ms);
         Ok((usize::try_from(wanted).unwrap_or(0), timeout_ms))
     }
 }

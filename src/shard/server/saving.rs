@@ -32,12 +32,12 @@ pub async fn rewrite(call: Rc<Call>) -> Result<Out, Error> {
 /// Waits until the append-only file, if there is one, has all writes so far on disk. A block or script cannot wait: it
 /// is logged when it ends, and a rewrite may be waiting for its locks.
 pub(super) async fn sync_log(call: &Call) -> Result<(), Error> {
-    if call.locked || call.applied || !call.here(|shard, _| shard.config.appendonly) {
+    if call.locked || call.applied || !call.here(|shard, _| shard.env.config.appendonly) {
         return Ok(());
     }
     let number = call.here(|shard, io| {
         shard.close_log(io);
-        shard.shared.sequencer.next()
+        shard.env.shared.sequencer.next()
     });
     ask_control(&call.core, |answer| Control::SyncLog { number, answer }).await.ok_or(SHUTTING_DOWN)?
 }

@@ -11,7 +11,7 @@ use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control};
 impl Shard {
     /// Whether this process is a Sentinel: it has clients and no keys.
     pub(super) fn is_sentinel(&self) -> bool {
-        self.config.sentinel.is_some()
+        self.env.config.sentinel.is_some()
     }
 }
 

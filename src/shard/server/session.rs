@@ -97,13 +97,13 @@ impl Shard {
         }
         client.identity.name = name.unwrap_or_else(|| std::mem::take(&mut client.identity.name));
         client.session.proto = proto.unwrap_or(client.session.proto);
-        let role = if self.config.replicaof.is_some() { "replica" } else { "master" };
+        let role = if self.env.config.replicaof.is_some() { "replica" } else { "master" };
         write_hello(
             &mut Writer::new(out, client.session.proto),
             client.id,
             self.mode(),
             role,
-            &self.config.availability_zone,
+            &self.env.config.availability_zone,
         );
         Ok(())
     }
@@ -112,13 +112,13 @@ impl Shard {
     pub fn mode(&self) -> Mode {
         match () {
             () if self.is_sentinel() => Mode::Sentinel,
-            () if self.config.core_endpoints || self.config.cluster_enabled => Mode::Cluster,
+            () if self.env.config.core_endpoints || self.env.config.cluster_enabled => Mode::Cluster,
             () => Mode::Standalone,
         }
     }
 
     pub(super) fn select(&mut self, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
-        client.session.database = database(self.config.databases as usize, args.get(1))?;
+        client.session.database = database(self.env.config.databases as usize, args.get(1))?;
         Writer::new(out, client.session.proto).ok();
         Ok(())
     }
@@ -148,6 +148,6 @@ impl Shard {
 
     /// Returns whether the process is shutting down, in which case no new work is started.
     pub fn is_shutting_down(&self) -> bool {
-        self.shared.stopping.load(Ordering::Relaxed)
+        self.env.shared.stopping.load(Ordering::Relaxed)
     }
 }

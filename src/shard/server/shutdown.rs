@@ -42,10 +42,10 @@ pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
 impl Shard {
     /// Starts an orderly stop of all executors.
     pub fn shut_down(&mut self, io: &mut ShardIo) {
-        if self.shared.stopping.swap(true, Ordering::SeqCst) {
+        if self.env.shared.stopping.swap(true, Ordering::SeqCst) {
             return;
         }
-        let own = self.id;
+        let own = self.env.id;
         for executor in io.executors().filter(|executor| *executor != own) {
             io.post(executor, Message::Stop);
         }

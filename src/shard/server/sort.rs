@@ -25,7 +25,7 @@ impl Shard {
     fn for_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&mut Shard) -> R) -> R {
         // On a replica, a writing SORT ignores expiry like any applied write. Elsewhere, expired keys are hidden and
         // left to active expiry: the task may be part of a block that wrote them and is not logged yet.
-        let applies = task.writes && self.role().is_replica();
+        let applies = task.writes && self.env.role.is_replica();
         self.data.keyspace.set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
         let result = f(self);
         self.reset_expiry_mode();
@@ -36,15 +36,15 @@ impl Shard {
     }
 
     fn view(&mut self, database: usize) -> KeyView<'_> {
-        self.data.view(database, self.now_ms, false)
+        self.data.view(database, self.env.now_ms, false)
     }
 
     /// Stores a result. Returns whether that changed anything.
     fn store_sorted(&mut self, database: usize, key: &[u8], result: &StringList) -> bool {
         let mut out = Out::default();
-        let keys = self.data.keyspace.view(database, self.now_ms, &self.data.policy);
+        let keys = self.data.keyspace.view(database, self.env.now_ms, &self.data.policy);
         let writer = Writer::new(&mut out, Proto::Resp2);
-        let mut ctx = Ctx::new(keys, writer, self.config.max_bulk_bytes(), &self.data.encodings);
+        let mut ctx = Ctx::new(keys, writer, self.env.config.max_bulk_bytes(), &self.data.encodings);
         store(&mut ctx, key, result);
         let changes = ctx.dirty;
         self.data.changes += changes;
@@ -67,7 +67,7 @@ struct Task {
 }
 
 pub async fn sort(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let name = call.here(|shard, _| shard.commands.get(id).name);
+    let name = call.here(|shard, _| shard.env.commands.get(id).name);
     call.make_room(id)?;
     let mut query = Query::of(name, &call.args())?;
     query.in_script = call.socket == NO_CLIENT;

@@ -18,7 +18,7 @@ impl Shard {
     pub(super) fn client_tracking(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let request = TrackingRequest::parse(args);
         let broadcasts = matches!(&request.wanted, Ok(TrackingWanted::On(options)) if options.is_broadcast());
-        if self.shards() > 1 && (broadcasts || request.redirect.is_some()) {
+        if self.env.shards() > 1 && (broadcasts || request.redirect.is_some()) {
             return self.start_call(client, id, args, tracking);
         }
         self.answer(client, id, args, |shard, client, out| {
@@ -37,7 +37,7 @@ impl Shard {
     /// Creates a redirection to `client` and pins that client, since it is addressed by shard and socket from here on.
     fn redirect(&self, id: u64, client: &Client) -> Redirect {
         client.placement.pinned.set(true);
-        Redirect { id, target: Some(Tracker { shard: self.id, socket: client.socket }) }
+        Redirect { id, target: Some(Tracker { shard: self.env.id, socket: client.socket }) }
     }
 
     /// Creates a redirection to the client with this id, if it is on this shard.
@@ -69,8 +69,8 @@ impl Shard {
         if settings.mode == Mode::Broadcast {
             self.notify_all(io, || Notice::TracksPrefixes(client.socket, settings.clone()));
         }
-        let tracker = Tracker { shard: self.id, socket: client.socket };
-        self.shared.routes.set(tracker, settings.route(tracker));
+        let tracker = Tracker { shard: self.env.id, socket: client.socket };
+        self.env.shared.routes.set(tracker, settings.route(tracker));
         client.tracks = settings.tracks_reads();
         client.tracking = Some(Box::new(settings));
         self.set_gates();
@@ -82,7 +82,7 @@ impl Shard {
     pub(in crate::shard) fn stop_tracking(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(settings) = client.tracking.take() else { return };
         client.tracks = false;
-        self.shared.routes.set(Tracker { shard: self.id, socket: client.socket }, None);
+        self.env.shared.routes.set(Tracker { shard: self.env.id, socket: client.socket }, None);
         self.caching.clients -= 1;
         if settings.mode == Mode::Broadcast {
             self.notify_all(io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));

@@ -152,7 +152,7 @@ fn time_without_heavy_work_does_not_lengthen_the_next_slice() {
 fn the_query_buffer_limit_spares_commands_that_wait_for_a_slice() {
     let mut world = World::new(1);
     let client = heavy_client(&mut world);
-    world.with(0, |shard, _| Arc::make_mut(&mut shard.config).client_query_buffer_limit = 1000);
+    world.with(0, |shard, _| Arc::make_mut(&mut shard.env.config).client_query_buffer_limit = 1000);
     world.send(client, &"INCR counter\n".repeat(500));
     world.settle();
     assert_eq!(numbers(&world.replies(client)).len(), 500);

@@ -11,7 +11,7 @@ fn on_all(world: &World, f: impl Fn(&mut Shard, &mut ShardIo)) {
 fn writable_replica() -> World {
     let world = World::new(2);
     on_all(&world, |shard, io| {
-        let mut config = (*shard.config).clone();
+        let mut config = (*shard.env.config).clone();
         config.replica_read_only = false;
         shard.set_config(config.into());
         shard.become_replica(io);

@@ -511,7 +511,7 @@ fn a_pause_ends_without_housekeeping() {
     // Timers use the real clock, by which the pause is already over.
     world.settle();
     assert_eq!(world.replies(writer), "+OK ");
-    (0..2).for_each(|core| assert!(!world.with(core, |shard, _| shard.is_paused())));
+    (0..2).for_each(|core| assert!(!world.with(core, |shard, _| shard.pauses.is_paused())));
 }
 
 /// On a single-shard node, no message flushes the log in between.
@@ -717,7 +717,7 @@ impl Scenario {
             self.world.settle();
             cores.clone().for_each(|core| self.world.expire(core));
             self.world.settle();
-            if !cores.clone().any(|core| self.world.with(core, |shard, _| shard.is_paused())) {
+            if !cores.clone().any(|core| self.world.with(core, |shard, _| shard.pauses.is_paused())) {
                 break;
             }
         }

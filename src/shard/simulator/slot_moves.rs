@@ -14,7 +14,7 @@ fn world() -> World {
 fn allow_debug(world: &World) {
     for core in 0..2 {
         world.with(core, |shard, _| {
-            let mut config = (*shard.config).clone();
+            let mut config = (*shard.env.config).clone();
             config.enable_debug_command = Permission::Yes;
             shard.set_config(config.into());
         });

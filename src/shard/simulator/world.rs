@@ -74,7 +74,7 @@ impl World {
     pub fn with<R>(&self, core: usize, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
         let now_ms = self.now_ms;
         self.cores[core].with(|shard, io| {
-            shard.now_ms = now_ms;
+            shard.env.now_ms = now_ms;
             f(shard, io)
         })
     }
@@ -84,10 +84,10 @@ impl World {
     pub fn connect(&self, core: usize) -> Peer {
         self.with(core, |shard, io| {
             let socket = io.reserve();
-            let id = shard.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
-            shard.shared.add_client(core);
+            let id = shard.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
+            shard.env.shared.add_client(core);
             let mut client =
-                Client::new(id, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.now_ms);
+                Client::new(id, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.env.now_ms);
             // Pretend that a send is always in flight, so that replies stay where the test can read them.
             client.output.sending_bytes = 1;
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
@@ -100,9 +100,9 @@ impl World {
         let (ours, theirs) = UnixStream::pair().expect("sockets");
         let peer = self.with(core, |shard, io| {
             let socket = io.attach(ours.into());
-            shard.shared.add_client(core);
+            shard.env.shared.add_client(core);
             let client =
-                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.now_ms);
+                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.env.now_ms);
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
             Peer { core, socket }
         });
@@ -249,7 +249,7 @@ impl World {
     /// Sets or lifts a memory limit that is always exceeded.
     pub fn set_memory_pressure(&self, core: usize, pressed: bool) {
         self.with(core, |shard, _| {
-            let mut config = (*shard.config).clone();
+            let mut config = (*shard.env.config).clone();
             config.maxmemory = u64::from(pressed);
             shard.set_config(Arc::new(config));
         });

@@ -25,7 +25,7 @@ use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
 use crate::shard::pipeline::call::Call;
 use crate::shard::control::{Acknowledged, Control};
 use crate::shard::limits::HANG_UP_CHECKS_PER_ROUND;
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{send_to_control, Notice, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::coordinator::ShardSet;
 use crate::transaction::waiters::{KeyId, Turn, Waiter, WaitCondition};
@@ -100,7 +100,7 @@ impl Shard {
         nanoseconds: u64,
     ) -> Waiter {
         self.transactions.blocked.last_serial += 1;
-        let waiter = Waiter { shard: self.id, socket: client.socket, serial: self.transactions.blocked.last_serial };
+        let waiter = Waiter { shard: self.env.id, socket: client.socket, serial: self.transactions.blocked.last_serial };
         self.send_wait_requests(io, waiter, call.database, args, &block);
         self.transactions.blocked.sockets.insert(waiter.serial, client.socket);
         self.transactions.blocked.deadlines.extend(block.until_ms.map(|at| (at, waiter.serial)));
@@ -126,11 +126,11 @@ impl Shard {
 
     /// Registers a waiter with the owners of its keys.
     fn send_wait_requests(&mut self, io: &mut ShardIo, waiter: Waiter, db: usize, args: &Args<'_>, block: &Block) {
-        let mut requests: Vec<Vec<WaitRequest>> = (0..self.shards()).map(|_| Vec::new()).collect();
+        let mut requests: Vec<Vec<WaitRequest>> = (0..self.env.shards()).map(|_| Vec::new()).collect();
         for (at, argument) in block.keys.clone().enumerate() {
             let key = args.get(argument);
             let name = KeyId::new(db, self.data.keyspace.hasher().hash(key));
-            let owner = self.slots.shard_of(name.slot);
+            let owner = self.env.slots.shard_of(name.slot);
             let news = block.wake_conditions.get(at).cloned().unwrap_or_default();
             let want = WaitCondition { kind: block.kind, wakes_when_gone: block.wakes_on_delete, news };
             requests[owner].push(WaitRequest { turn: Turn { waiter, argument }, name, key: key.into(), want });
@@ -175,7 +175,7 @@ impl Shard {
     }
 
     fn cancel_wait(&mut self, io: &mut ShardIo, number: u64) {
-        self.send_to_control(io, Control::WaitOver(number));
+        send_to_control(io, Control::WaitOver(number));
     }
 
     /// Ends a WAIT with the acknowledgements received, on success or at its timeout. `None` means that the node has
@@ -214,7 +214,7 @@ impl Shard {
             return Some(blocked);
         }
         let args = blocked.args.args();
-        let owners: ShardSet = blocked.keys.clone().map(|key| self.slots.shard_of_key(args.get(key))).collect();
+        let owners: ShardSet = blocked.keys.clone().map(|key| self.env.slots.shard_of_key(args.get(key))).collect();
         for shard in owners.iter() {
             self.notify(io, shard, Notice::Unblocked(waiter));
         }
@@ -250,8 +250,8 @@ impl Shard {
     /// Returns a transaction plan for all keys of a command, if it is still blocked.
     pub(super) fn plan_of_waiter(&self, turn: Turn) -> Option<Plan> {
         let blocked = self.blocked_by(turn)?;
-        let mut plan = Plan::new(&self.slots, turn.waiter.socket);
-        plan.command(&self.data.keyspace, self.commands.get(blocked.command), &blocked.args.args(), blocked.database);
+        let mut plan = Plan::new(&self.env.slots, turn.waiter.socket);
+        plan.command(&self.data.keyspace, self.env.commands.get(blocked.command), &blocked.args.args(), blocked.database);
         Some(plan)
     }
 
@@ -268,7 +268,7 @@ impl Shard {
     fn serve_client(&mut self, io: &mut ShardIo, client: &mut Client, argument: usize) {
         let Some(mut blocked) = client.blocked.take() else { return };
         let Blocked { command: id, database, touches, .. } = *blocked;
-        let Handler::Data(handler) = self.commands.get(id).handler else {
+        let Handler::Data(handler) = self.env.commands.get(id).handler else {
             unreachable!("only data commands block on keys")
         };
         let call = Call { database, visiting: true, blocks: true, ..Call::of(client, id, handler, touches) };
@@ -350,7 +350,7 @@ impl Shard {
         let sockets: Vec<SocketId> = self.transactions.blocked.sockets.values().copied().collect();
         for socket in sockets {
             self.with_connection(socket, |shard, connection| {
-                let flags = connection.client.blocked.as_ref().map(|blocked| shard.commands.get(blocked.command).flags);
+                let flags = connection.client.blocked.as_ref().map(|blocked| shard.env.commands.get(blocked.command).flags);
                 if let Some(redirect) = flags.and_then(|flags| shard.redirect_error(&connection.client, flags)) {
                     shard.abort_wait(io, &mut connection.client, Some(redirect));
                     return;
@@ -393,7 +393,7 @@ impl Shard {
         if next > now_ms + TIMER_AHEAD_MS || self.transactions.blocked.alarm_ms.is_some_and(|alarm| alarm <= next) {
             return;
         }
-        if let Some((core, tasks)) = self.executor() {
+        if let Some((core, tasks)) = self.env.executor() {
             self.transactions.blocked.alarm_ms = Some(next);
             tasks.spawn(run_timer(core, next, next.saturating_sub(now_ms)));
         }
@@ -406,14 +406,14 @@ impl Shard {
             self.transactions.blocked.alarm_ms = None;
         }
         while let Some((at, serial)) = self.transactions.blocked.deadlines.first().copied()
-            && at <= self.now_ms
+            && at <= self.env.now_ms
         {
             self.transactions.blocked.deadlines.pop_first();
             if let Some(socket) = self.transactions.blocked.sockets.get(&serial).copied() {
                 self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));
             }
         }
-        if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.now_ms) {
+        if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now_ms) {
             self.unpause();
         }
         self.set_timer();

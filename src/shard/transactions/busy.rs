@@ -48,7 +48,7 @@ impl Shard {
     /// Fails with BUSY if a busy script holds locks. For commands such as SAVE, which need the whole node and cannot be
     /// refused later.
     pub(in crate::shard) fn check_no_busy_script(&self) -> Outcome {
-        if self.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
+        if self.env.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
     }
 
     #[cold]

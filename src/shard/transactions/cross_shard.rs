@@ -197,7 +197,7 @@ impl Shard {
             unreachable!("a check-out in flight is not sent again");
         };
         checkout.waits = waits;
-        if shard == self.id {
+        if shard == self.env.id {
             self.on_check_out(io, shard, checkout);
         } else {
             io.post(shard, Message::CheckOut(checkout));
@@ -208,7 +208,7 @@ impl Shard {
         let Some(checkout) = self.part(number, shard).take() else {
             unreachable!("only granted check-outs are checked in");
         };
-        if shard == self.id {
+        if shard == self.env.id {
             self.on_check_in(io, checkout);
         } else {
             io.post(shard, Message::CheckIn(checkout));
@@ -244,7 +244,7 @@ impl Shard {
         for (shard, part) in &mut self.transactions.in_progress.slab[number].parts {
             let Some(part) = part else { continue };
             broken |= part.watch_failed;
-            if *shard != self.id {
+            if *shard != self.env.id {
                 self.caching.borrow_readers(part);
                 part.visit(self.data.borrowed());
             }
@@ -256,14 +256,14 @@ impl Shard {
     /// transaction does, which can happen while a block waits for a task.
     pub(super) fn collect_changes(&mut self, number: usize) {
         let part = self.transactions.in_progress.slab[number].parts.iter().find_map(|(_, part)| part.as_ref());
-        self.invalidate_borrowed(part.map(|part| (part.client_shard.unwrap_or(self.id), part.client)));
+        self.invalidate_borrowed(part.map(|part| (part.client_shard.unwrap_or(self.env.id), part.client)));
         let Some(changes) = self.data.take_borrowed_changes() else { return };
         changes.iter().for_each(|(change, key)| self.note_for_owner(number, change, key));
     }
 
     /// Records a change to a borrowed key, which its owner processes when the key is returned.
     pub(in crate::shard) fn note_for_owner(&mut self, number: usize, change: &Change, key: &[u8]) {
-        let owner = self.slots.shard_of(change.hash.slot);
+        let owner = self.env.slots.shard_of(change.hash.slot);
         if let Some(part) = self.part(number, owner) {
             part.changes.push(change.db, change.hash, key, change.what);
         }
@@ -284,7 +284,7 @@ impl Shard {
 
     /// Ends a transaction: returns all borrowed entries and releases the locks.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
-        let here = self.id;
+        let here = self.env.id;
         self.collect_changes(number);
         for (shard, part) in &mut self.transactions.in_progress.slab[number].parts {
             if let Some(part) = part.as_mut().filter(|_| *shard != here) {
@@ -333,7 +333,7 @@ impl Shard {
             }
             Some(Work::Serve { turn, name }) => {
                 self.serve_waiter(io, turn);
-                let owner = self.slots.shard_of(name.slot);
+                let owner = self.env.slots.shard_of(name.slot);
                 if let Some(part) = self.part(number, owner) {
                     part.resumes = Some(name);
                 }
@@ -372,7 +372,7 @@ impl Shard {
         checkout.granted = true;
         checkout.ticket = ticket;
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
-        if from != self.id {
+        if from != self.env.id {
             checkout.needs_fsync = self.gates.unsaved && self.lends_unsaved(&checkout.claims);
             self.lend(io, &mut checkout);
         }
@@ -381,14 +381,14 @@ impl Shard {
 
     /// Fills a check-out for another shard with the entries of its keys and their tracking clients.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
-        checkout.collect(&mut self.data.keyspace, self.now_ms);
+        checkout.collect(&mut self.data.keyspace, self.env.now_ms);
         if !self.caching.table.is_empty() {
             self.lend_readers(io, checkout);
         }
     }
 
     pub(super) fn answer_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
-        if from == self.id {
+        if from == self.env.id {
             self.on_checked_out(io, from, checkout);
         } else {
             io.post(from, Message::CheckedOut(checkout));
@@ -632,7 +632,7 @@ impl Shard {
         traits: CombinedFlags,
         sender: Sender<Result<usize, Error>>,
     ) {
-        let mut plan = Plan::new(&self.slots, author);
+        let mut plan = Plan::new(&self.env.slots, author);
         plan.all(mode);
         self.begin_whole_node(io, plan, Work::Task { socket: author, sender, traits });
     }

@@ -40,12 +40,12 @@ impl Shard {
     }
 
     fn would_defer(&self, work: &Work) -> bool {
-        self.shared.long_scripts.is_any_blocking() && self.can_refuse(work)
+        self.env.shared.long_scripts.is_any_blocking() && self.can_refuse(work)
     }
 
     /// Queues a job for its locks, now or after a long script.
     pub(super) fn queue_or_defer(&mut self, claims: &Claims, job: Job) {
-        if claims.whole().is_some() && self.shared.long_scripts.is_any_blocking() {
+        if claims.whole().is_some() && self.env.shared.long_scripts.is_any_blocking() {
             self.transactions.deferred.jobs.push((claims.clone(), job));
         } else {
             self.acquire(claims, Waiter::Job(job));

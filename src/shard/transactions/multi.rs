@@ -102,7 +102,7 @@ impl Shard {
         multi.traits = multi.traits.and(traits);
         multi.needs = multi.needs.max(Needs::of(command, args));
         if let Handler::Server(Server::Select) = command.handler
-            && let Ok(selected) = database(self.config.databases as usize, args.get(1))
+            && let Ok(selected) = database(self.env.config.databases as usize, args.get(1))
         {
             multi.database = selected;
         }
@@ -175,7 +175,7 @@ impl Shard {
         let Some(only) = self.only_shard(client, &watched, needs) else {
             return self.start_block_transaction(io, client, watched, needs);
         };
-        if only != self.id {
+        if only != self.env.id {
             return self.send_block(io, client, only, watched);
         }
         if self.gates.locks && !self.is_block_free(client, &watched) {
@@ -192,19 +192,19 @@ impl Shard {
 
     /// Returns the single shard on which a block can run without a transaction, if there is one.
     fn only_shard(&self, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
-        let slots = &self.slots;
+        let slots = &self.env.slots;
         if needs > Needs::HomeShard {
             // Keys must be locked while the block waits for other shards, but without keys there is nothing to lock.
             let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !self.names_keys(client);
-            return locks_nothing.then_some(self.id);
+            return locks_nothing.then_some(self.env.id);
         }
         if slots.shard_count() == 1 {
-            return Some(self.id);
+            return Some(self.env.id);
         }
         let batch = &client.block.running.as_ref()?.batch;
         // A batch without commands would not identify its client.
         let home = needs == Needs::HomeShard || batch.requests.is_empty();
-        let mut only = home.then_some(self.id);
+        let mut only = home.then_some(self.env.id);
         let mut several = false;
         let mut meet = |slot: u16| {
             let shard = slots.shard_of(slot);
@@ -212,10 +212,10 @@ impl Shard {
         };
         watched.iter().for_each(|watched| meet(watched.hash.slot));
         for request in &batch.requests {
-            let command = self.commands.get(request.command);
+            let command = self.env.commands.get(request.command);
             for_each_claim(command, &batch.args(request), 0, |_, key, _| meet(slots::slot_of(key)));
         }
-        if several { None } else { Some(only.unwrap_or(self.id)) }
+        if several { None } else { Some(only.unwrap_or(self.env.id)) }
     }
 
     /// Whether any command of the client's block names keys.
@@ -223,7 +223,7 @@ impl Shard {
         let Some(running) = &client.block.running else { return false };
         running.batch.requests.iter().any(|request| {
             let mut any = false;
-            for_each_claim(self.commands.get(request.command), &running.batch.args(request), 0, |_, _, _| any = true);
+            for_each_claim(self.env.commands.get(request.command), &running.batch.args(request), 0, |_, _, _| any = true);
             any
         })
     }
@@ -240,14 +240,14 @@ impl Shard {
     /// Returns whether a command with only local keys is free of lock conflicts.
     pub(in crate::shard) fn are_keys_unlocked(&self, id: CommandId, args: &Args<'_>) -> bool {
         let mut free = true;
-        for_each_lock(self.commands.get(id), args, self.data.keyspace.hasher(), |key, mode| {
+        for_each_lock(self.env.commands.get(id), args, self.data.keyspace.hasher(), |key, mode| {
             free = free && self.transactions.locks.is_free(key, mode);
         });
         free
     }
 
     fn start_block_transaction(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
-        let mut plan = Plan::new(&self.slots, client.socket);
+        let mut plan = Plan::new(&self.env.slots, client.socket);
         if needs == Needs::Everything {
             plan.all(Mode::Exclusive);
         } else if let Some(running) = &client.block.running {
@@ -292,9 +292,9 @@ impl Shard {
             if broken {
                 return self.run_block(io, client, &Verdict::WatchFailed);
             }
-            let mut plan = Plan::new(&self.slots, client.socket);
+            let mut plan = Plan::new(&self.env.slots, client.socket);
             self.plan_block(&mut plan, &running.batch);
-            if plan.involves_other_shards(self.id) {
+            if plan.involves_other_shards(self.env.id) {
                 plan.mark_locked();
                 (running.is_probing, client.session.modes.in_block) = (true, true);
                 self.begin_transaction(io, plan, Work::Step { socket: client.socket });
@@ -307,7 +307,7 @@ impl Shard {
 
     fn plan_block(&self, plan: &mut Plan, batch: &Batch) {
         for request in &batch.requests {
-            let command = self.commands.get(request.command);
+            let command = self.env.commands.get(request.command);
             plan.command(&self.data.keyspace, command, &batch.args(request), request.origin.database.into());
         }
     }
@@ -450,17 +450,17 @@ impl Shard {
     /// Fetches the keys for the next commands of a block that has locked everything, up to the first that is not a
     /// plain data command. Returns whether any key is on another shard.
     fn fetch(&mut self, io: &mut ShardIo, client: &Client, running: &mut Running) -> bool {
-        let mut plan = Plan::new(&self.slots, client.socket);
+        let mut plan = Plan::new(&self.env.slots, client.socket);
         running.fetched = running.next;
         for request in running.batch.requests[running.next..].iter().take(COMMANDS_PER_FETCH) {
-            let (command, args) = (self.commands.get(request.command), running.batch.args(request));
+            let (command, args) = (self.env.commands.get(request.command), running.batch.args(request));
             if !matches!(command.handler, Handler::Data(_)) || uses_pattern_keys(command.name, &args) {
                 break;
             }
             plan.command(&self.data.keyspace, command, &args, client.session.database);
             running.fetched += 1;
         }
-        let away = plan.involves_other_shards(self.id);
+        let away = plan.involves_other_shards(self.env.id);
         if away {
             plan.mark_locked();
             self.begin_transaction(io, plan, Work::Step { socket: client.socket });
@@ -484,10 +484,10 @@ impl Shard {
         visiting: bool,
         args: &Args<'_>,
     ) {
-        let command = self.commands.get(id);
+        let command = self.env.commands.get(id);
         client.traffic.last_command = Some(id);
         match command.handler {
-            Handler::Data(_) if self.shards() > 1 && uses_pattern_keys(command.name, args) => {
+            Handler::Data(_) if self.env.shards() > 1 && uses_pattern_keys(command.name, args) => {
                 self.sort_across_shards(client, id, args);
             }
             Handler::Data(handler) => {
@@ -576,7 +576,7 @@ impl Shard {
                 if shard.metrics.observes(response.nanoseconds) {
                     shard.observe(client, request.command, &args, response.nanoseconds, response.reply_bytes as usize);
                 }
-                if shard.gates.monitors && monitor::is_shown(shard.commands.get(request.command).flags) {
+                if shard.gates.monitors && monitor::is_shown(shard.env.commands.get(request.command).flags) {
                     shard.feed_monitors(io, client, request.command, &args);
                 }
             }

@@ -89,7 +89,7 @@ impl Shard {
                 running.map_or(CombinedFlags::default(), |running| running.traits)
             }
             Work::Serve { turn, .. } => match self.command_of_waiter(*turn) {
-                Some(id) => CombinedFlags::of(self.commands.get(id)),
+                Some(id) => CombinedFlags::of(self.env.commands.get(id)),
                 None => CombinedFlags::default(),
             },
             // Its block has begun, and runs as a whole.
@@ -102,7 +102,7 @@ impl Shard {
     /// Resumes all postponed work once the pause is over.
     #[inline]
     pub(in crate::shard) fn resume_after_pause(&mut self, io: &mut ShardIo) {
-        if !self.transactions.in_progress.postponed.is_empty() && !self.is_paused() {
+        if !self.transactions.in_progress.postponed.is_empty() && !self.pauses.is_paused() {
             self.run_postponed(io);
         }
     }

@@ -112,7 +112,7 @@ impl Shard {
         if !self.is_ready(name) {
             return;
         }
-        if self.is_paused() {
+        if self.pauses.is_paused() {
             return self.transactions.ready_keys.parked.add(name);
         }
         match self.transactions.locks.try_acquire(&claims(name)) {
@@ -143,7 +143,7 @@ impl Shard {
     fn kind_of(&self, name: KeyId) -> Option<Kind> {
         self.data
             .keyspace
-            .peek(name.db, name.key_hash(), self.transactions.waiters.key(name)?, self.now_ms)
+            .peek(name.db, name.key_hash(), self.transactions.waiters.key(name)?, self.env.now_ms)
             .map(|(kind, _)| kind)
     }
 
@@ -178,7 +178,7 @@ impl Shard {
         if !self.is_ready(name) {
             return;
         }
-        if self.is_paused() {
+        if self.pauses.is_paused() {
             self.transactions.ready_keys.parked.add(name);
         } else {
             self.begin_round(name, ticket);
@@ -202,7 +202,7 @@ impl Shard {
 
     /// Continues a round: serves the next waiter locally, offers it the key, or ends the round.
     pub(super) fn continue_round(&mut self, io: &mut ShardIo, name: KeyId) {
-        if self.is_paused() {
+        if self.pauses.is_paused() {
             self.transactions.ready_keys.parked.add(name);
             self.transactions.waiters.abort_round(name);
             return self.end_round(name);
@@ -211,10 +211,10 @@ impl Shard {
             .transactions
             .waiters
             .key(name)
-            .and_then(|key| self.data.keyspace.peek(name.db, name.key_hash(), key, self.now_ms));
+            .and_then(|key| self.data.keyspace.peek(name.db, name.key_hash(), key, self.env.now_ms));
         let (kind, value) = value.map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value)));
         let Some(turn) = self.transactions.waiters.next_turn(name, kind, &value) else { return self.end_round(name) };
-        if turn.waiter.shard == self.id {
+        if turn.waiter.shard == self.env.id {
             return self.take_turn(io, Serving { turn, name, offer: None });
         }
         let readers = self.transactions.waiters.batched_readers(name, turn, &value, READERS_PER_VISIT);
@@ -250,7 +250,7 @@ impl Shard {
         let Some((second, key)) = self.second_key_of(serving.turn) else { return self.serve_turn(io, serving, None) };
         let socket = serving.turn.waiter.socket;
         let checkout = Box::new(CheckOut::for_key(socket, second.db, second.key_hash(), &key));
-        self.notify(io, self.slots.shard_of(second.slot), Notice::SecondKeyWanted(serving, checkout));
+        self.notify(io, self.env.slots.shard_of(second.slot), Notice::SecondKeyWanted(serving, checkout));
     }
 
     /// On the owner of the second key: locks and lends it, or refuses.
@@ -263,7 +263,7 @@ impl Shard {
     ) {
         checkout.ticket = self.transactions.locks.try_acquire(&checkout.claims);
         checkout.granted = checkout.ticket.is_some();
-        if checkout.granted && to != self.id {
+        if checkout.granted && to != self.env.id {
             self.lend(io, &mut checkout);
         }
         self.set_lock_gate();
@@ -290,7 +290,7 @@ impl Shard {
 
     /// Runs the waiter's command on the borrowed keys, if it is still blocked, and then returns them.
     fn serve_turn(&mut self, io: &mut ShardIo, mut serving: Serving, mut second: Option<(usize, Box<CheckOut>)>) {
-        let here = self.id;
+        let here = self.env.id;
         let away = second.as_mut().filter(|(owner, _)| *owner != here).map(|(_, checkout)| &mut **checkout);
         let readers = serving.offer.as_mut().map(|offer| std::mem::take(&mut offer.readers)).unwrap_or_default();
         let offered = serving.offer.as_mut().map(|offer| &mut *offer.checkout);
@@ -322,7 +322,7 @@ impl Shard {
     /// Returns the key to its owner, where the round continues.
     fn give_back(&mut self, io: &mut ShardIo, serving: Serving) {
         match serving.offer {
-            Some(offer) => io.post(self.slots.shard_of(serving.name.slot), Message::ReadyKeyBack(offer)),
+            Some(offer) => io.post(self.env.slots.shard_of(serving.name.slot), Message::ReadyKeyBack(offer)),
             None => self.transactions.ready_keys.ready.push_front(serving.name),
         }
     }
@@ -334,7 +334,7 @@ impl Shard {
         match offer {
             Some(mut offer) => {
                 offer.postponed = true;
-                io.post(self.slots.shard_of(name.slot), Message::ReadyKeyBack(offer));
+                io.post(self.env.slots.shard_of(name.slot), Message::ReadyKeyBack(offer));
             }
             None => self.end_round(name),
         }

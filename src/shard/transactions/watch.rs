@@ -30,8 +30,8 @@ impl Shard {
         if self.gates.cluster && self.is_open(slot_of(args.get(1))) {
             return self.start_call(client, id, args, move |call| watch_in_open_slot(call, id, new));
         }
-        let slots = &self.slots;
-        let here = |watched: &Watched| slots.shard_of(watched.hash.slot) == self.id;
+        let slots = &self.env.slots;
+        let here = |watched: &Watched| slots.shard_of(watched.hash.slot) == self.env.id;
         if !self.gates.locks && new.iter().all(here) {
             self.watch_here(io, &mut new);
             new.into_iter().for_each(|watched| client.block.watched.insert(watched));
@@ -58,7 +58,7 @@ impl Shard {
         if self.slot_moves.postpones_notices() {
             return self.slot_moves.unwatched.extend(watched);
         }
-        let parts = by_shard(watched, &self.slots);
+        let parts = by_shard(watched, &self.env.slots);
         for (shard, part) in parts.into_iter().enumerate().filter(|(_, part)| !part.is_empty()) {
             self.notify(io, shard, Notice::Unwatch(part));
         }
@@ -70,7 +70,7 @@ impl Shard {
     fn watch_here(&mut self, io: &mut ShardIo, keys: &mut [Watched]) {
         for watched in keys.iter_mut() {
             // Remove an expired key before watching it, or its removal would count as a change.
-            let due = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.now_ms);
+            let due = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
             watched.expired = due && self.data.keyspace.has_hash(watched.db, watched.hash);
         }
         if !self.data.keyspace.changes.is_empty() {
@@ -91,7 +91,7 @@ impl Shard {
 
     /// Returns whether a local key is unchanged since it was watched. Expiry in the meantime counts as a change.
     pub(super) fn is_unchanged(&mut self, io: &mut ShardIo, watched: &Watched) -> bool {
-        let gone = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.now_ms);
+        let gone = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
@@ -113,8 +113,8 @@ impl Shard {
         // First remove watched keys that have expired in either database. Later they would count as changed, as they do
         // in a block, where nothing is removed.
         for hash in [a, b].into_iter().flat_map(|db| self.transactions.watches.in_database(db)) {
-            self.data.keyspace.remove_due_hash(a, hash, self.now_ms);
-            self.data.keyspace.remove_due_hash(b, hash, self.now_ms);
+            self.data.keyspace.remove_due_hash(a, hash, self.env.now_ms);
+            self.data.keyspace.remove_due_hash(b, hash, self.env.now_ms);
         }
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
@@ -189,7 +189,7 @@ pub async fn swap_db(call: Rc<Call>) -> Result<Out, Error> {
     };
     let first = index(1, "ERR invalid first DB index")?;
     let second = index(2, "ERR invalid second DB index")?;
-    let databases = call.here(|shard, _| shard.config.databases as i64);
+    let databases = call.here(|shard, _| shard.env.config.databases as i64);
     let fits = |db: i32| (0..databases).contains(&i64::from(db));
     if !fits(first) || !fits(second) {
         return Err(Error::text("ERR DB index is out of range"));

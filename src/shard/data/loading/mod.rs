@@ -18,7 +18,7 @@ use crate::script::Libraries;
 use crate::shard::control::Control;
 use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::role::{Loading, Role};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{send_to_control, Shard, ShardIo};
 use crate::types::{Encodings, Object};
 
 /// Number of records whose memory is prefetched together.
@@ -139,19 +139,19 @@ impl Shard {
     pub(in crate::shard) fn on_parcel(&mut self, io: &mut ShardIo, id: u64, parcel: &Parcel) {
         let loaded = self.load(id, parcel).map_err(|error| error.to_string());
         let delay =
-            loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(self.config.key_load_delay, *keys, self.shards()));
+            loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(self.env.config.key_load_delay, *keys, self.env.shards()));
         let report = Control::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
-        match (self.executor(), &mut self.data.load) {
+        match (self.env.executor(), &mut self.data.load) {
             (Some((core, tasks)), Some(load)) if !delay.is_zero() => {
                 let now = Instant::now();
                 load.delayed_until = load.delayed_until.max(now) + delay;
                 let delay = load.delayed_until - now;
                 tasks.spawn(async move {
                     core.tasks.sleep(delay).await;
-                    core.with(|shard, io| shard.send_to_control(io, report));
+                    core.with(|_, io| send_to_control(io, report));
                 });
             }
-            _ => self.send_to_control(io, report),
+            _ => send_to_control(io, report),
         }
     }
 
@@ -163,7 +163,7 @@ impl Shard {
             database,
             offset,
             policy: &self.data.policy,
-            now_ms: self.now_ms,
+            now_ms: self.env.now_ms,
             max_string_bytes,
             encodings: &self.data.encodings,
         };
@@ -200,7 +200,7 @@ impl Shard {
             self.database_changed(database);
         }
         // When restoring from the node's own files, more data follows.
-        self.set_loading(if self.role() == Role::Restoring { Loading::Blocking } else { Loading::No });
+        self.set_loading(if self.env.role == Role::Restoring { Loading::Blocking } else { Loading::No });
     }
 
     /// Drops a partly loaded data set. The live data stays.
@@ -218,8 +218,8 @@ impl Shard {
     }
 
     fn install_libraries(&self, libraries: Libraries) {
-        if self.id == LIBRARIES_SHARD {
-            self.shared.scripts.set_libraries(libraries);
+        if self.env.id == LIBRARIES_SHARD {
+            self.env.shared.scripts.set_libraries(libraries);
         }
     }
 

@@ -45,7 +45,7 @@ impl Access {
 
 impl Shard {
     pub(in crate::shard) fn acl_request<'a>(&'a self, id: CommandId, args: &Args<'a>, database: usize) -> Request<'a> {
-        Request { commands: &self.commands, id, args: *args, database }
+        Request { commands: &self.env.commands, id, args: *args, database }
     }
 
     /// Checks that a client may run or queue a command.
@@ -95,7 +95,7 @@ impl Shard {
         // The command would run in the wrong database, whose keys were not checked out.
         if database != client.session.database
             && !client.session.modes.from_primary
-            && !matches!(self.commands.get(id).handler, Handler::Server(Server::Select))
+            && !matches!(self.env.commands.get(id).handler, Handler::Server(Server::Select))
         {
             return Err(NOT_SELECTED);
         }
@@ -141,7 +141,7 @@ impl Shard {
     }
 
     fn log_denial(&mut self, denial: Denial, context: Context, client: String) {
-        self.access.recent.record(denial, context, client, clock::unix_us(), self.config.acllog_max_len as usize);
+        self.access.recent.record(denial, context, client, clock::unix_us(), self.env.config.acllog_max_len as usize);
     }
 
     pub(in crate::shard) fn client_line(&self, io: Option<&mut ShardIo>, client: &Client) -> String {
@@ -185,7 +185,7 @@ impl Shard {
 
     /// A new `requirepass` replaces the passwords of the default user.
     pub(in crate::shard) fn configure_access(&mut self, new: &Config) {
-        if new.requirepass != self.config.requirepass {
+        if new.requirepass != self.env.config.requirepass {
             let default = self.access.users.default_user().with_password(&new.requirepass);
             self.access.users.apply(&Change { set: vec![default], ..Change::default() });
             self.clients.update_users(&self.access.users);

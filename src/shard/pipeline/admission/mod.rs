@@ -80,15 +80,15 @@ impl Shard {
         self.gates = Gates {
             monitors: self.monitors.any(),
             tracking: self.caching.clients > 0,
-            paused: self.is_paused(),
+            paused: self.pauses.is_paused(),
             memory_limit: self.enforces_maxmemory(),
             full: self.gates.full,
             locks: !self.transactions.locks().is_idle(),
             guarded: self.is_guarded(),
             log_backpressure: self.gates.log_backpressure,
             moving: self.slot_moves.is_on(),
-            cluster: self.config.cluster_enabled,
-            unsaved: self.config.syncs_always() || self.data.unsaved.is_waited_for(),
+            cluster: self.env.config.cluster_enabled,
+            unsaved: self.env.config.syncs_always() || self.data.unsaved.is_waited_for(),
         };
         let watches = self.watches_keys();
         self.data.keyspace.changes.set_recording(watches);
@@ -219,7 +219,7 @@ impl Shard {
         }
         self.authorize(io, client, id, args)?;
         if client.subscribed && client.session.proto == Proto::Resp2 && !is_for_subscribers(command) {
-            let name = self.commands.full_name(id).as_bytes();
+            let name = self.env.commands.full_name(id).as_bytes();
             return Err(Error::concat(&[b"ERR Can't execute '", name, ONLY_FOR_SUBSCRIBERS]));
         }
         Ok(())
@@ -229,8 +229,8 @@ impl Shard {
     /// none of them may run.
     #[cold]
     pub(in crate::shard) fn abort_http(&mut self, client: &mut Client) {
-        if self.now_ms.saturating_sub(self.dispatch.http_logged_ms) >= HTTP_LOG_INTERVAL_MS {
-            self.dispatch.http_logged_ms = self.now_ms;
+        if self.env.now_ms.saturating_sub(self.dispatch.http_logged_ms) >= HTTP_LOG_INTERVAL_MS {
+            self.dispatch.http_logged_ms = self.env.now_ms;
             warn!(
                 "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. This is likely \
                  due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis instance. Connection from {} aborted.",
@@ -281,7 +281,7 @@ impl Shard {
             return Ok(());
         }
         if self.gates.guarded && !applied {
-            self.check_node_state(CombinedFlags::of(self.commands.get(id)))?;
+            self.check_node_state(CombinedFlags::of(self.env.commands.get(id)))?;
         }
         if self.gates.memory_limit { self.make_room(id) } else { Ok(()) }
     }

@@ -17,7 +17,7 @@ impl Shard {
         id: CommandId,
         flags: Flags,
     ) -> Option<Step> {
-        if !matches!(self.role(), Role::Replica { .. }) {
+        if !matches!(self.env.role, Role::Replica { .. }) {
             return None;
         }
         let error = self.redirect_error(client, flags)?;
@@ -55,7 +55,7 @@ impl Shard {
         if !client.identity.follows_redirects || !needs_primary || self.gates.cluster {
             return None;
         }
-        let primary = self.replication.primary.as_ref().or(self.config.replicaof.as_ref())?;
+        let primary = self.replication.primary.as_ref().or(self.env.config.replicaof.as_ref())?;
         Some(Error::with(format!("REDIRECT {}:{}", primary.host, primary.port)))
     }
 }

@@ -123,11 +123,11 @@ impl Shard {
     /// returned, so no change can come in between.
     #[cold]
     pub(in crate::shard) fn remember_reads(&mut self, io: &mut ShardIo, call: &Call, args: &Args<'_>, reader: Reader) {
-        let command = self.commands.get(call.id);
+        let command = self.env.commands.get(call.id);
         if !command.flags.has(Flags::READONLY) || command.flags.has(Flags::PUBSUB) {
             return;
         }
-        let (table, slots, own) = (&mut self.caching.table, &self.slots, self.id);
+        let (table, slots, own) = (&mut self.caching.table, &self.env.slots, self.env.id);
         let mut others: Vec<Vec<Box<[u8]>>> = Vec::new();
         let found = keys::for_each_key(command, args, |index| {
             let key = args.get(index);
@@ -206,12 +206,12 @@ impl Shard {
 
     /// Sends an invalidation to a client, or to the target of its redirection. A client of this shard gets it at once.
     fn send_invalidation(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
-        let (to, reason, place) = match self.caching.routes.get(&self.shared.routes, to) {
+        let (to, reason, place) = match self.caching.routes.get(&self.env.shared.routes, to) {
             Some(route) if route.interest.wants(reason) => (route.target, Reason::Redirected(to), Place::First),
             Some(_) => return,
             None => (to, reason, place),
         };
-        if to.shard != self.id {
+        if to.shard != self.env.id {
             return self.caching.queue(to, reason, place, text);
         }
         if !self.deliver_to(to.socket, reason, place, text.value()) {
@@ -221,12 +221,12 @@ impl Shard {
 
     /// Evicts up to `most` random keys until the table is within its limit. Their readers receive invalidations.
     fn enforce_table_limit(&mut self, most: usize) {
-        let limit = self.config.tracking_table_max_keys;
+        let limit = self.env.config.tracking_table_max_keys;
         if limit == 0 {
             return;
         }
         // A shard that takes over slots receives their keys before the active shard count drops.
-        let shares = if self.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.shared.active_shards() };
+        let shares = if self.env.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.env.shared.active_shards() };
         let limit = (limit / shares as u64).max(1) as usize;
         for _ in 0..most {
             let caching = &mut self.caching;
@@ -257,7 +257,7 @@ impl Shard {
     /// Allocates the id of a flush that this shard is about to coordinate.
     pub(in crate::shard) fn begin_flush(&mut self) -> FlushId {
         self.caching.flushes_begun += 1;
-        (self.id, self.caching.flushes_begun)
+        (self.env.id, self.caching.flushes_begun)
     }
 
     /// Clears the tracking table and announces that this shard has completed its part of a flush. Earlier replies have
@@ -279,7 +279,7 @@ impl Shard {
             flushes.len() - 1
         });
         flushes[at].1 += 1;
-        if flushes[at].1 < self.slots.shard_count() {
+        if flushes[at].1 < self.env.slots.shard_count() {
             return;
         }
         flushes.swap_remove(at);
@@ -332,7 +332,7 @@ impl Shard {
         let Some(settings) = &mut client.tracking else { return };
         if settings.caching
             && !client.session.modes.in_multi
-            && !id.is_some_and(|id| self.commands.full_name(id).starts_with("client"))
+            && !id.is_some_and(|id| self.env.commands.full_name(id).starts_with("client"))
         {
             settings.caching = false;
             client.tracks = settings.tracks_reads();
@@ -362,7 +362,7 @@ impl Shard {
         (self.caching.prefixes, self.caching.texts) = (prefixes, texts);
         self.caching.has_outgoing = false;
         for (core, outgoing) in self.caching.outgoing.iter_mut().enumerate() {
-            if !outgoing.is_empty() && self.shared.of(core).inbox.put(std::mem::take(outgoing)) {
+            if !outgoing.is_empty() && self.env.shared.of(core).inbox.put(std::mem::take(outgoing)) {
                 io.post(core, Message::InvalidationsPending);
             }
         }
@@ -372,14 +372,14 @@ impl Shard {
     /// handled, since either may be a consequence of the write.
     #[inline]
     pub(in crate::shard) fn receive_invalidations(&mut self, io: &mut ShardIo) {
-        if self.shared.of(self.id).inbox.is_filled() | !self.caching.deferred.is_empty() {
+        if self.env.shared.of(self.env.id).inbox.is_filled() | !self.caching.deferred.is_empty() {
             self.empty_inbox(io);
         }
     }
 
     #[cold]
     fn empty_inbox(&mut self, io: &mut ShardIo) {
-        let inbox = &self.shared.of(self.id).inbox;
+        let inbox = &self.env.shared.of(self.env.id).inbox;
         let arrived = if inbox.is_filled() { inbox.take() } else { Vec::new() };
         let deferred = std::mem::take(&mut self.caching.deferred);
         self.caching.deferred_checked = 0;
@@ -432,11 +432,11 @@ impl Shard {
             Value::Anything => Value::Text(null(client.session.proto)),
             Value::Text(_) | Value::Evicted(_) => value,
         };
-        let origin = Tracker { shard: self.id, socket: client.socket };
+        let origin = Tracker { shard: self.env.id, socket: client.socket };
         let reason = Reason::Redirected(origin);
         match (target, value) {
             (Some(target), _) if target == origin => self.push_invalidation(client, place, value),
-            (Some(target), _) if target.shard == self.id => {
+            (Some(target), _) if target.shard == self.env.id => {
                 if !self.deliver_to(target.socket, reason, Place::First, value) {
                     self.lose_redirect(client);
                 }
@@ -501,7 +501,7 @@ impl Shard {
         let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
         redirect.target = None;
         let id = redirect.id as i64;
-        self.shared.routes.set(Tracker { shard: self.id, socket: client.socket }, None);
+        self.env.shared.routes.set(Tracker { shard: self.env.id, socket: client.socket }, None);
         if client.session.proto == Proto::Resp3 {
             self.push(client, Place::Last, |out| {
                 out.push(2);
@@ -534,7 +534,7 @@ impl Shard {
                 write(&mut client.output.ready);
             }
         }
-        let limits = &self.config.client_output_buffer_limit;
+        let limits = &self.env.config.client_output_buffer_limit;
         let limit = if client.subscribed { limits.pubsub } else { limits.normal };
         client.output.overflowed = limit.hard_bytes > 0 && client.output_bytes() as u64 > limit.hard_bytes;
         self.clients.mark_for_flush(client);

@@ -61,7 +61,7 @@ pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 /// Waits until no keys are in flight, or until the pause would be over. Used by CLIENT PAUSE, during which no key may
 /// be deleted.
 pub async fn await_transfers(call: &Call, until_ms: u64) {
-    while call.on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.now() < until_ms).await.contains(&true)
+    while call.on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now_ms < until_ms).await.contains(&true)
     {
         call.core.tasks.sleep(PAUSE_POLL).await;
     }
@@ -134,7 +134,7 @@ impl Transfer<'_> {
             return exchange(call, lease, commands, options.timeout).await;
         }
         let endpoint = endpoint(call, options).ok_or(Failure::Connecting.error())?;
-        let lease = self.lease.insert(call.here(|shard, io| shard.migrate_pool.lease(io, &shard.config, endpoint)));
+        let lease = self.lease.insert(call.here(|shard, io| shard.migrate_pool.lease(io, &shard.env.config, endpoint)));
         let preamble = preamble(call, options, lease.database.take());
         if !preamble.is_empty() {
             let Replies { outcomes, failure } = exchange(call, lease, &preamble, options.timeout).await?;
@@ -154,7 +154,7 @@ fn endpoint(call: &Call, options: &Options) -> Option<Endpoint> {
     Some(Endpoint {
         host: str::from_utf8(args.get(1)).ok()?.to_owned(),
         port: parse_u64(args.get(2))?.try_into().ok()?,
-        uses_tls: call.here(|shard, _| shard.config.tls_cluster),
+        uses_tls: call.here(|shard, _| shard.env.config.tls_cluster),
         authenticates: !options.credentials.is_empty(),
     })
 }
@@ -199,8 +199,8 @@ async fn delete(call: &Call, keys: &[Key]) -> Outcome {
 impl Shard {
     /// Serialises keys from `keys` until a batch is full, skipping those that do not exist.
     fn dump_keys(&mut self, database: usize, keys: &mut vec::IntoIter<Key>, replace: bool) -> Batch {
-        let name: &[u8] = if self.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let (compression, now_ms) = (Compression::from_directive(self.config.rdbcompression), self.now_ms);
+        let name: &[u8] = if self.env.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let (compression, now_ms) = (Compression::from_directive(self.env.config.rdbcompression), self.env.now_ms);
         let mut view = self.data.view(database, now_ms, false);
         let mut batch = Batch::default();
         while batch.commands.bytes() < MIGRATE_BATCH_BYTES
@@ -219,7 +219,7 @@ impl Shard {
 
     fn delete_migrated(&mut self, database: usize, keys: &[Key]) {
         for key in keys {
-            let mut view = self.data.view(database, self.now_ms, false);
+            let mut view = self.data.view(database, self.env.now_ms, false);
             if view.discard(key) {
                 view.event(key, EventClass::Generic, "del");
                 self.data.changes += 1;

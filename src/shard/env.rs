@@ -1,0 +1,47 @@
+//! The facts that every part of a shard reads: identity, configuration, command table, slot map, role and time.
+
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use super::role::{Loading, Role};
+use super::{Shard, Shared};
+use crate::base::clock;
+use crate::commands::lookup::Commands;
+use crate::config::Config;
+use crate::runtime::task::Tasks;
+use crate::runtime::{Core, ExecutorId};
+use crate::slots::SlotMap;
+
+/// A shard's view of the node. [`Shard`] updates it between commands and lends it to its parts, which only read it.
+pub struct Env {
+    pub id: ExecutorId,
+    pub shared: Arc<Shared>,
+    pub config: Arc<Config>,
+    pub commands: Arc<Commands>,
+    /// This shard's copy of the map from slots to shards.
+    pub slots: SlotMap,
+    pub role: Role,
+    pub loading: Loading,
+    /// Unix time at the start of the tick, or the frozen time of a running script.
+    pub now_ms: u64,
+    pub(super) core: Weak<Core<Shard>>,
+}
+
+impl Env {
+    /// Returns the environment of a primary that is not yet installed on an executor.
+    pub fn new(id: ExecutorId, slots: SlotMap, shared: Arc<Shared>, config: Arc<Config>, commands: Arc<Commands>) -> Env {
+        let (role, loading) = (Role::Primary, Loading::No);
+        Env { id, shared, config, commands, slots, role, loading, now_ms: clock::unix_ms(), core: Weak::new() }
+    }
+
+    /// Returns the number of shards in the node, active or not.
+    #[inline]
+    pub fn shards(&self) -> usize {
+        self.slots.shard_count()
+    }
+
+    /// Returns this shard's executor and task spawner, or `None` if the executor is stopping.
+    pub fn executor(&self) -> Option<(Rc<Core<Shard>>, Tasks)> {
+        self.core.upgrade().map(|core| (core.clone(), core.tasks.clone()))
+    }
+}
