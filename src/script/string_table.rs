@@ -17,8 +17,8 @@ use std::{ptr, slice};
 use mlua_sys::{LUA_TSTRING, LUA_TUSERDATA};
 
 /// Strings up to this length hash as in Redis, so `pairs` and `cjson.encode` list such keys in Redis's order. That hash
-/// takes several cycles per byte, which is too slow for large values.
-const MAX_REDIS_HASH_BYTES: usize = 64;
+/// takes several cycles per byte, which is too slow for values. The limit covers names, UUIDs and SHA-1 digests.
+const MAX_REDIS_HASH_BYTES: usize = 40;
 
 /// The collector alternates between two white marks. An object with the other one is garbage that awaits the sweep.
 const WHITE_MARKS: u8 = 0b11;
