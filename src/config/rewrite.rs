@@ -11,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::{fs, io};
 
+use tracing::warn;
+
 use super::directives::Config;
-use super::parse::{Reader, user_of, words_of};
+use super::parse::{ConfigError, Reader, user_of, words_of};
 use super::replace::replace;
 use super::table::{self, Directive};
 use super::text;
@@ -63,7 +65,10 @@ impl Inherited {
             words_of(line).is_ok_and(|words| words.first().is_some_and(|name| name.eq_ignore_ascii_case("include")))
         };
         let lines = old.iter().rposition(is_include)? + 1;
-        let (config, names) = Reader::preview(running, &old[..lines]).ok()?;
+        let report = |error: &ConfigError| {
+            warn!("CONFIG REWRITE cannot read the included files, so they may override the rewritten lines: {error}");
+        };
+        let (config, names) = Reader::preview(running, &old[..lines]).inspect_err(report).ok()?;
         Some(Inherited { lines, names, config })
     }
 }
