@@ -16,7 +16,7 @@ use clap::{Arg, ArgAction, Command, value_parser};
 use common::conn::encode_into;
 use common::{Kind, Node, Rng, wait_up_to};
 use load::{Until, Writers, Writes};
-use stats::{Table, median, percentile, format_number};
+use stats::{Table, format_number, median, percentile};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};

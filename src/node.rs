@@ -17,13 +17,13 @@ use crate::base::{memory, sys};
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
+use crate::control;
+use crate::control::Replication;
+use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
+use crate::control::persistence::{self as data, StartupFiles};
 use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
-use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
-use crate::control::persistence::{self as data, StartupFiles};
-use crate::control;
-use crate::control::Replication;
 use crate::runtime;
 use crate::runtime::{Cpus, DriverKind, Executors, Members, REPLICATION, Seat, executor_bytes, file_limit};
 use crate::sentinel;
@@ -256,7 +256,13 @@ impl Node {
         let (executors, mut shard_links) =
             self.executors.start_more(members, &placement, serve).map_err(|error| error.to_string())?;
         let replication_links = shard_links.remove(0);
-        Ok(Some(PendingShards { executors, control_links: replication_links, shard_links, admissions, control_cpus: replication_cpus }))
+        Ok(Some(PendingShards {
+            executors,
+            control_links: replication_links,
+            shard_links,
+            admissions,
+            control_cpus: replication_cpus,
+        }))
     }
 }
 

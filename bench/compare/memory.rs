@@ -1,7 +1,7 @@
 //! Measures memory per key: the growth of RSS and `used_memory` for a million 20-byte keys with 64-byte values.
 
 use crate::peers::{Cpus, Peer, Setup, fill, used_memory};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::{Error, Options, proc};
 
 const KEYS: u64 = 1_000_000;
@@ -40,7 +40,13 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     for (peer, samples) in peers.iter().zip(&samples) {
         let rss = median(&samples.iter().map(|s| s.rss).collect::<Vec<_>>());
         let used = median(&samples.iter().map(|s| s.used).collect::<Vec<_>>());
-        let cells = [peer.name.to_owned(), format_number(rss, 1), format_number(rss - data, 1), format_number(used, 1), format_number(used - data, 1)];
+        let cells = [
+            peer.name.to_owned(),
+            format_number(rss, 1),
+            format_number(rss - data, 1),
+            format_number(used, 1),
+            format_number(used - data, 1),
+        ];
         table.row(cells.to_vec());
     }
     table.print(1);

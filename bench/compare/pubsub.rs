@@ -6,7 +6,7 @@
 
 use crate::conn::{Conn, Reply, encode};
 use crate::peers::{Cpus, Kind, Peer, Setup};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::{Error, Options, proc};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

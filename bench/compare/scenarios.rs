@@ -3,7 +3,7 @@
 use crate::load::{Amount, Generator, Job, KEYS, Load, Mix, VALUE_BYTES};
 use crate::peers::{Cpus, Kind, Peer, Running, Setup, fill};
 use crate::rounds::{Kind as RoundKind, Round};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::svg::{Bar, Group, bars};
 use crate::{Error, Options, proc};
 use std::process::{Child, Command, Stdio};

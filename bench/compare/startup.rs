@@ -1,7 +1,7 @@
 //! Measures the time from start to the first PONG, and the resource use of an idle node.
 
 use crate::peers::{Cpus, Kind, Peer, Setup};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::{Error, Options, proc};
 use std::time::Duration;
 

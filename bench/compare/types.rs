@@ -6,7 +6,7 @@
 use crate::conn::{Conn, encode_into};
 use crate::load::read_redis_benchmark;
 use crate::peers::{Cpus, Kind, Peer, Running, Setup, pin, program, used_memory};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::{Error, Options, proc};
 use std::process::{Command, Stdio};
 
@@ -183,8 +183,13 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
         for (peer, samples) in peers.iter().zip(&samples) {
             let rate = median(&samples.iter().map(|(_, rate)| *rate).collect::<Vec<_>>());
             let cpu = cpu(samples);
-            let cells =
-                [request.name.to_owned(), peer.name.to_owned(), format_number(rate, 0), format_number(cpu, 2), format_number(cpu / redis, 2)];
+            let cells = [
+                request.name.to_owned(),
+                peer.name.to_owned(),
+                format_number(rate, 0),
+                format_number(cpu, 2),
+                format_number(cpu / redis, 2),
+            ];
             table.row(cells.to_vec());
         }
     }
@@ -211,7 +216,12 @@ pub fn run_memory(options: &Options, peers: &[Peer]) -> Result<(), Error> {
         }
         let redis = peers.iter().position(|peer| peer.name == "redis").map_or(f64::NAN, |at| figures[at]);
         for (peer, figure) in peers.iter().zip(&figures) {
-            table.row(vec![(*name).to_owned(), peer.name.to_owned(), format_number(*figure, 1), format_number(figure / redis, 2)]);
+            table.row(vec![
+                (*name).to_owned(),
+                peer.name.to_owned(),
+                format_number(*figure, 1),
+                format_number(figure / redis, 2),
+            ]);
         }
     }
     table.print(2);

@@ -4,7 +4,7 @@
 use crate::cluster_support::{Cluster, Router, line_of, repeating};
 use crate::common::conn::encode_into;
 use crate::common::{Kind, Node, slot_of, wait_until, wait_up_to};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::{Error, Options, VALUE_BYTES, name};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -93,7 +93,12 @@ pub fn run(options: &Options) -> Result<(), Error> {
     for (n, (kind, refused_ms)) in kinds.into_iter().enumerate() {
         let times: Vec<f64> = rounds.iter().map(|round| round[n]).collect();
         let slowest = times.iter().copied().fold(0.0, f64::max);
-        table.row(vec![name(kind), refused_ms.unwrap_or("off").into(), format_number(median(&times), 2), format_number(slowest, 2)]);
+        table.row(vec![
+            name(kind),
+            refused_ms.unwrap_or("off").into(),
+            format_number(median(&times), 2),
+            format_number(slowest, 2),
+        ]);
     }
     table.print(1);
 

@@ -4,7 +4,7 @@ use crate::common::conn::{Conn, Reply};
 use crate::common::sentinels::FAILOVER_TIMEOUT;
 use crate::common::{Kind, Node, Sentinels, wait_until};
 use crate::load::{Until, Writers};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::{Error, Options, name};
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 use crate::common::node::Info;
 use crate::common::{Kind, Node, proc};
 use crate::load::{Until, Writers, fill, peak};
-use crate::stats::{Table, median, format_number};
+use crate::stats::{Table, format_number, median};
 use crate::{Error, Options, name};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -99,7 +99,8 @@ impl User {
     /// Checks the BY and GET options of SORT, which may read any key. As in Redis, a denial is a run-time error that
     /// neither MULTI nor ACL DRYRUN detects in advance.
     pub fn check_sort(&self, request: &Request<'_>) -> Outcome {
-        let suffices = |selector: &Selector| selector.allows_every_key(READ) && denial_reason(selector, request).is_none();
+        let suffices =
+            |selector: &Selector| selector.allows_every_key(READ) && denial_reason(selector, request).is_none();
         match sort::option_with_pattern(request.commands.get(request.id).name, &request.args) {
             Some(option) if !self.selectors().any(suffices) => {
                 Err(Error::with(format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")))

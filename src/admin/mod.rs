@@ -3,13 +3,13 @@
 //! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
 //! the tools except answering commands.
 
-pub mod sentinel_tools;
 pub mod client;
 mod console;
 mod healthcheck;
 pub mod http;
 mod metrics;
 mod sample;
+pub mod sentinel_tools;
 mod top;
 
 use std::ffi::OsString;

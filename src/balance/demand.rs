@@ -115,7 +115,9 @@ impl Demand {
         let below = |metric: f64, limit: f64, sharpness: i32| 1.0 / (1.0 + (metric / limit).powi(sharpness));
         let think_time = clients / self.ceiling;
         match self.kind {
-            Kind::Closed => (DISTANT_PRIOR + below(think_time, 2.0 * USUAL_THINK_TIME, 4)) * below(MIN_THINK_TIME, think_time, 8),
+            Kind::Closed => {
+                (DISTANT_PRIOR + below(think_time, 2.0 * USUAL_THINK_TIME, 4)) * below(MIN_THINK_TIME, think_time, 8)
+            }
             Kind::Open => OPEN_PRIOR * below(USUAL_THINK_TIME, think_time, 2) * below(OPEN_CLIENTS, clients, 2),
             Kind::Generator => GENERATOR_PRIOR * below(MIN_THINK_TIME, 1.0 / self.ceiling, 8),
         }
@@ -148,6 +150,10 @@ impl Measured {
         ];
         let deviations =
             metrics.map(|(seen, expected, floor, error)| ((seen + floor) / (expected + floor)).ln() / error);
-        deviations.iter().map(|each| 1.0 + each * each / DEGREES_OF_FREEDOM).product::<f64>().powf(-(DEGREES_OF_FREEDOM + 1.0) / 2.0)
+        deviations
+            .iter()
+            .map(|each| 1.0 + each * each / DEGREES_OF_FREEDOM)
+            .product::<f64>()
+            .powf(-(DEGREES_OF_FREEDOM + 1.0) / 2.0)
     }
 }

@@ -73,7 +73,8 @@ impl Heat {
         if is_enough && self.batch_ms >= BATCH_MS.max(PATIENCE * move_ms(sample.transfers, 1, 2)) {
             self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
             (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
-            let [older, newer] = [&self.older, &self.newer].map(|profile| profile.hot_slots(MIN_SHARDS_TO_ISOLATE).pop());
+            let [older, newer] =
+                [&self.older, &self.newer].map(|profile| profile.hot_slots(MIN_SHARDS_TO_ISOLATE).pop());
             self.hottest = newer.filter(|_| older == newer);
         }
         if let Some(slot) = self.hottest.filter(|slot| disturbs(*slot, sample)) {

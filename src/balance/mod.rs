@@ -10,24 +10,24 @@
 //!
 //! Knows nothing of threads, connections or the clock: time and measurements are inputs.
 
-#[cfg(test)]
-mod simulated_machine;
-pub mod shard_count;
 mod curve;
 mod demand;
 mod heat;
 mod load;
 mod model;
+pub mod shard_count;
+#[cfg(test)]
+mod simulated_machine;
 #[cfg(test)]
 mod simulator;
 
 use std::ops::RangeInclusive;
 
 use crate::slots::SlotMap;
-use shard_count::CountChooser;
 use heat::{Heat, MIN_SHARDS_TO_ISOLATE};
-pub use load::{LoadMetrics, Sample};
 use load::{Load, SETTLED_MS, Window};
+pub use load::{LoadMetrics, Sample};
+use shard_count::CountChooser;
 
 /// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
 pub const WARM: f64 = 0.5;
@@ -169,7 +169,10 @@ impl Balancer {
         }
         self.next_check_ms = now_ms + SETTLED_MS;
         let (mut shards, mut reason) = self.count.choose(load, self.heat.hottest_share(sample), now_ms, max_shards);
-        if shards < MIN_SHARDS_TO_ISOLATE && max_shards >= MIN_SHARDS_TO_ISOLATE && self.heat.disturbing_slot(now_ms).is_some() {
+        if shards < MIN_SHARDS_TO_ISOLATE
+            && max_shards >= MIN_SHARDS_TO_ISOLATE
+            && self.heat.disturbing_slot(now_ms).is_some()
+        {
             (shards, reason) = (MIN_SHARDS_TO_ISOLATE, Reason::HotSlot);
         }
         shards = shards.clamp(min_shards, max_shards);

@@ -7,7 +7,7 @@
 //!
 //! Knows nothing of client think time.
 
-use super::load::{LoadMetrics, Load};
+use super::load::{Load, LoadMetrics};
 
 /// The initial values of the fit, in CPU seconds: a read with its write, a wake-up, a batch's round trip to another
 /// shard, a command in a batch, and coordinating a cross-shard command.

@@ -250,8 +250,9 @@ impl CountChooser {
             let tolerance = if is_rejected { REJECTED_TOLERANCE } else { SETTLED_TOLERANCE };
             may_grow && expected.probability(active, tolerance) < UNLIKELY
         } else {
-            let can_spare =
-                |surged: Curves| surged.best(TOLERANCE) < active && surged.probability(active, SETTLED_TOLERANCE) < UNLIKELY;
+            let can_spare = |surged: Curves| {
+                surged.best(TOLERANCE) < active && surged.probability(active, SETTLED_TOLERANCE) < UNLIKELY
+            };
             has_receded && can_spare(curves(SETTLED_HEADROOM))
         };
         // A load that has grown slowly needs only a few more shards.

@@ -133,7 +133,10 @@ impl Node {
 
     fn carry_out(&mut self, Decision { active, slots, reason }: Decision) {
         assert!(self.allowed.contains(&active), "{reason}");
-        assert!((0..self.map.shard_count()).all(|shard| slots.slots_of(shard).is_empty() == (shard >= active)), "{reason}");
+        assert!(
+            (0..self.map.shard_count()).all(|shard| slots.slots_of(shard).is_empty() == (shard >= active)),
+            "{reason}"
+        );
         let reached = if self.moves_fail { self.map.towards(&slots, 100) } else { slots };
         let shift = |shard| u64::from(self.map.range_of(shard).end.abs_diff(reached.range_of(shard).end));
         let farthest = (0..reached.shard_count()).map(shift).max().unwrap();
@@ -386,8 +389,19 @@ fn nonsensical_metrics_lead_to_valid_decisions() {
         let [busy, waited, executing, processors] = [(); 4].map(|()| metric(100.0));
         let [commands, reads, hops, batches, coordinated, parks] = [(); 6].map(|()| metric(1e8));
         let [clients, queued] = [(); 2].map(|()| metric(1e4));
-        let total =
-            LoadMetrics { busy, waited, commands, executing, reads, hops, batches, coordinated, parks, clients, queued };
+        let total = LoadMetrics {
+            busy,
+            waited,
+            commands,
+            executing,
+            reads,
+            hops,
+            batches,
+            coordinated,
+            parks,
+            clients,
+            queued,
+        };
         let large = (0..rng.below(4)).map(|slot| (slot as u16, rng.below(node.map.shard_count())));
         node.balancer.set_large_slots(large.collect());
         while node.now_ms < 3_000 {
@@ -470,7 +484,8 @@ fn beside_hot_slot(count: usize, micros: u32, others: u16) -> Sample {
     let heat: Vec<_> =
         std::iter::repeat_n((HOT_SLOT, micros), count).chain((0..others).map(|slot| (slot, 40))).collect();
     let (busy, commands) = (count as f64 * f64::from(micros) / 1e5, 10.0 * heat.len() as f64);
-    let total = LoadMetrics { busy, executing: busy, commands, reads: commands, clients: 9.0, ..LoadMetrics::default() };
+    let total =
+        LoadMetrics { busy, executing: busy, commands, reads: commands, clients: 9.0, ..LoadMetrics::default() };
     Sample { total, heat, ..Sample::default() }
 }
 
@@ -521,7 +536,8 @@ fn growth_that_lowers_throughput_is_reverted_and_rarely_retried() {
 /// Returns a sample in which fifty clients saturate the shards with `commands` commands per second, each taking
 /// `seconds`.
 fn saturated(commands: f64, seconds: f64, active: usize) -> Sample {
-    let work = LoadMetrics { commands, reads: commands / 16.0, executing: commands * seconds, ..LoadMetrics::default() };
+    let work =
+        LoadMetrics { commands, reads: commands / 16.0, executing: commands * seconds, ..LoadMetrics::default() };
     Sample { total: LoadMetrics { busy: active as f64, queued: 45.0, clients: 50.0, ..work }, ..Sample::default() }
 }
 
@@ -561,8 +577,9 @@ fn growth_without_gain_is_measured_only_twice() {
 
 #[test]
 fn a_load_that_dips_during_the_search_still_gets_its_shards() {
-    let (map, decisions) =
-        run_scenario(20, |second, active| saturated(29e3 * if second == 0 { 1.0 } else { active as f64 }, 33e-6, active));
+    let (map, decisions) = run_scenario(20, |second, active| {
+        saturated(29e3 * if second == 0 { 1.0 } else { active as f64 }, 33e-6, active)
+    });
     assert_eq!((decisions[1].active, map.shard_of(SLOTS - 1)), (1, 2));
 }
 

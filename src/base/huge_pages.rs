@@ -127,7 +127,12 @@ struct Regions {
 
 impl Regions {
     fn new() -> Option<Regions> {
-        Some(Regions { region_bytes: huge_page_bytes()?, regions: Vec::new(), shards: 0, resident_at_last_review: None })
+        Some(Regions {
+            region_bytes: huge_page_bytes()?,
+            regions: Vec::new(),
+            shards: 0,
+            resident_at_last_review: None,
+        })
     }
 
     /// Extends the managed address space to fit `shards` shards.
@@ -174,8 +179,8 @@ impl Regions {
                 }
                 (PageState::Small, PageState::HugeAtFault) => sys::advise(region, PageAdvice::Huge),
                 (PageState::HugeAtFault | PageState::Huge, PageState::Small) => sys::advise(region, PageAdvice::Small),
-                (PageState::Small, PageState::Small) | (PageState::HugeAtFault | PageState::Huge, PageState::HugeAtFault | PageState::Huge) => {
-                }
+                (PageState::Small, PageState::Small)
+                | (PageState::HugeAtFault | PageState::Huge, PageState::HugeAtFault | PageState::Huge) => {}
             }
             *pages = next;
         }

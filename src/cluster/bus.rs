@@ -17,7 +17,7 @@ use super::limits::{MAX_CONTROL_FRAME_BYTES, MAX_FRAME_BYTES, MAX_UNIDENTIFIED_L
 use super::node::{Node, Role};
 use super::table::{Key, MYSELF};
 use super::wire::{self, Body, Dialect, Payload, kind};
-use super::{Action, Cluster, LinkId, Loss, Publication};
+use super::{Action, Cluster, LinkId, LossReason, Publication};
 
 /// The delay between connection attempts. After `QUICK_DIALS` attempts `SLOW_REDIAL_MS` applies, because a node that
 /// comes back opens a connection itself.
@@ -27,7 +27,7 @@ const QUICK_DIALS: u32 = 20;
 /// The connect timeout if the node has another host name to try.
 const NEXT_HOST_MS: u64 = 2000;
 /// The minimum timeout for links and handshakes, however short the node timeout is.
-const MIN_PATIENCE_MS: u64 = 1000;
+const MIN_LINK_TIMEOUT_MS: u64 = 1000;
 const MIN_PING_INTERVAL_MS: u64 = 10;
 /// Up to this cluster size, nodes are pinged four times per node timeout instead of twice, and a resolved epoch
 /// collision is announced immediately.
@@ -54,7 +54,7 @@ pub struct Bus {
 pub struct Link {
     pub node: Option<Key>,
     /// The link's IP addresses. `None` until the link is established.
-    pub ends: Option<Ends>,
+    pub addresses: Option<LinkAddresses>,
     pub is_dialled_by_name: bool,
     pub dialect: Dialect,
     pub created_ms: u64,
@@ -69,7 +69,7 @@ pub struct Link {
 }
 
 #[derive(Clone, Copy)]
-pub struct Ends {
+pub struct LinkAddresses {
     pub own_ip: IpAddr,
     pub peer_ip: IpAddr,
 }
@@ -103,7 +103,7 @@ impl Bus {
     }
 
     pub fn established(&self, link: Option<LinkId>) -> Option<(LinkId, &Link)> {
-        link.zip(self.links.get(&link?)).filter(|(_, link)| link.ends.is_some())
+        link.zip(self.links.get(&link?)).filter(|(_, link)| link.addresses.is_some())
     }
 }
 
@@ -154,14 +154,16 @@ impl Cluster {
     fn next_step(&self, node: &Node) -> (u64, Step) {
         let earlier = |a: (u64, Step), b: (u64, Step)| if b.0 < a.0 { b } else { a };
         let of_node = match node.role {
-            Role::Handshake => (node.heard_ms + self.node_timeout().max(MIN_PATIENCE_MS), Step::AbandonHandshake),
+            Role::Handshake => {
+                (node.last_seen_ms + self.node_timeout().max(MIN_LINK_TIMEOUT_MS), Step::AbandonHandshake)
+            }
             Role::Primary | Role::Replica(_) => (self.suspects_at(node).unwrap_or(u64::MAX), Step::Suspect),
         };
         let Some((&id, link)) = node.outgoing.and_then(|id| self.bus.links.get_key_value(&id)) else {
             return earlier(of_node, (node.dial_ms, Step::Dial));
         };
-        let patience = (self.node_timeout() / 2).max(MIN_PATIENCE_MS);
-        if link.ends.is_none() {
+        let patience = (self.node_timeout() / 2).max(MIN_LINK_TIMEOUT_MS);
+        if link.addresses.is_none() {
             let patience = if node.hosts().count() > 1 { patience.min(NEXT_HOST_MS) } else { patience };
             return earlier(of_node, (link.created_ms + patience, Step::GiveUp(id)));
         }
@@ -169,7 +171,7 @@ impl Cluster {
         // messages.
         let give_up_ms = node.ping_sent_ms.map_or(u64::MAX, |sent_ms| {
             let since_ms = sent_ms.max(link.created_ms);
-            node.heard_ms.clamp(since_ms, since_ms + 3 * patience) + patience
+            node.last_seen_ms.clamp(since_ms, since_ms + 3 * patience) + patience
         });
         // Rounded down to a grid, so that one wake-up serves many nodes.
         let interval = self.ping_interval();
@@ -221,22 +223,23 @@ impl Cluster {
         self.schedule(key);
     }
 
-    pub(super) fn connected(&mut self, id: LinkId, own_ip: IpAddr, peer_ip: IpAddr) {
-        let ends = Some(Ends { own_ip: own_ip.to_canonical(), peer_ip: peer_ip.to_canonical() });
+    pub(super) fn on_connected(&mut self, id: LinkId, own_ip: IpAddr, peer_ip: IpAddr) {
+        let ends = Some(LinkAddresses { own_ip: own_ip.to_canonical(), peer_ip: peer_ip.to_canonical() });
         if let LinkId::Incoming(_) = id {
             if self.bus.unidentified.len() >= MAX_UNIDENTIFIED_LINKS
                 && let Some(&oldest) = self.bus.unidentified.first()
             {
                 self.close(oldest);
             }
-            self.bus
-                .links
-                .insert(id, Link { ends, created_ms: self.now(), received_ms: self.now(), ..Link::default() });
+            self.bus.links.insert(
+                id,
+                Link { addresses: ends, created_ms: self.now(), received_ms: self.now(), ..Link::default() },
+            );
             self.bus.unidentified.insert(id);
         } else if let Some(link) = self.bus.links.get_mut(&id)
             && let Some(key) = link.node
         {
-            link.ends = ends;
+            link.addresses = ends;
             self.table[key].refused_since_ms = None;
             self.greet(key);
         }
@@ -258,9 +261,9 @@ impl Cluster {
         self.schedule(key);
     }
 
-    pub(super) fn lost(&mut self, id: LinkId, reason: Loss) {
+    pub(super) fn on_link_lost(&mut self, id: LinkId, reason: LossReason) {
         let Some(link) = self.bus.links.remove(&id) else { return };
-        if reason == Loss::Overflow {
+        if reason == LossReason::Overflow {
             self.bus.stats.overflows += 1;
             let peer = link.node.map_or("that is not known".into(), |key| self.table[key].to_string());
             warn!("Closing a cluster link with node {peer}: cluster-link-sendbuf-limit exceeded");
@@ -276,7 +279,7 @@ impl Cluster {
             LinkId::Outgoing(_) => node.outgoing = None,
         }
         // A node that has not answered since this one started may itself be about to start.
-        if reason == Loss::Refused && !link.is_dialled_by_name && node.pong_received_ms != 0 {
+        if reason == LossReason::Refused && !link.is_dialled_by_name && node.pong_received_ms != 0 {
             node.refused_since_ms.get_or_insert(self.clock.now_ms);
         }
         self.schedule(key);
@@ -285,12 +288,12 @@ impl Cluster {
     pub(super) fn close(&mut self, link: LinkId) {
         if self.bus.links.contains_key(&link) {
             self.actions.push(Action::Close { link });
-            self.lost(link, Loss::Other);
+            self.on_link_lost(link, LossReason::Other);
         }
     }
 
     pub(super) fn close_silent_links(&mut self) {
-        let patience = 2 * self.node_timeout().max(MIN_PATIENCE_MS);
+        let patience = 2 * self.node_timeout().max(MIN_LINK_TIMEOUT_MS);
         let is_silent =
             |id: &LinkId| self.bus.links.get(id).is_some_and(|link| link.received_ms + patience < self.now());
         let silent: Vec<LinkId> = self.bus.unidentified.iter().copied().filter(is_silent).collect();
@@ -325,7 +328,7 @@ impl Cluster {
             return warn!("A published message of {} bytes is too long for the cluster bus", message.len());
         }
         let payload = Payload { channel, message, is_sharded };
-        let head = self.table.head(MYSELF);
+        let head = self.table.primary_or_self(MYSELF);
         let mut nodes =
             if is_sharded { [&[head], &self.table[head].replicas[..]].concat() } else { self.table.peers() };
         let mut light = None;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use tracing::{info, warn};
 
-use super::handover::Manual;
+use super::handover::ManualStep;
 use super::node::{Node, NodeId, Role};
 use super::table::{Key, MYSELF, Table};
 use super::wire::Address;
@@ -32,21 +32,21 @@ impl Cluster {
             ("shards", 2) => self.write_shards(viewer, out),
             ("links", 2) => self.write_links(request.unsent_bytes, out),
             ("replicas" | "slaves", 3) => {
-                let node = &self.table[self.named(args.get(2))?];
+                let node = &self.table[self.find_named_node(args.get(2))?];
                 if node.is_replica() {
                     return Err(Error::text("ERR The specified node is not a master"));
                 }
                 out.array(node.replicas.len());
                 node.replicas.iter().for_each(|key| out.bulk_str(&self.describe(*key, viewer)));
             }
-            ("count-failure-reports", 3) => out.int(self.count_reports(self.named(args.get(2))?) as i64),
+            ("count-failure-reports", 3) => out.int(self.count_reports(self.find_named_node(args.get(2))?) as i64),
             ("bumpepoch", 2) => {
                 let word = if self.bump_epoch() { "BUMPED" } else { "STILL" };
                 out.simple(&format!("{word} {}", self.myself().config_epoch));
             }
             _ => self.change(request).map(|()| out.ok())?,
         }
-        self.settle();
+        self.advance_all();
         Ok(())
     }
 
@@ -78,14 +78,19 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn named(&self, word: &[u8]) -> Result<Key, Error> {
-        NodeId::parse(word).and_then(|id| self.table.find(&id)).ok_or_else(|| about("ERR Unknown node ", word))
+    pub(super) fn find_named_node(&self, word: &[u8]) -> Result<Key, Error> {
+        NodeId::parse(word)
+            .and_then(|id| self.table.find(&id))
+            .ok_or_else(|| error_with_argument("ERR Unknown node ", word))
     }
 
     fn meet(&mut self, args: &Args<'_>) -> Outcome {
-        let port = parse_i64(args.get(3)).ok_or_else(|| about("ERR Invalid base port specified: ", args.get(3)))?;
+        let port = parse_i64(args.get(3))
+            .ok_or_else(|| error_with_argument("ERR Invalid base port specified: ", args.get(3)))?;
         let bus_port = match args.opt(4) {
-            Some(word) => parse_i64(word).ok_or_else(|| about("ERR Invalid bus port specified: ", word))?,
+            Some(word) => {
+                parse_i64(word).ok_or_else(|| error_with_argument("ERR Invalid bus port specified: ", word))?
+            }
             None => port.saturating_add(BUS_PORT_OFFSET.into()),
         };
         let valid = |port| u16::try_from(port).ok().filter(|port| *port != 0);
@@ -106,7 +111,7 @@ impl Cluster {
         let id = NodeId::parse(word);
         match id.and_then(|id| self.table.find_any(&id)) {
             None if id.is_some_and(|id| self.is_forgotten(&id)) => Ok(()),
-            None => Err(about("ERR Unknown node ", word)),
+            None => Err(error_with_argument("ERR Unknown node ", word)),
             Some(MYSELF) => Err(Error::text("ERR I tried hard but I can't forget myself...")),
             key if key == self.myself().primary() => Err(Error::text("ERR Can't forget my master!")),
             // The removal spreads only with the next heartbeats. Tools send FORGET to each node in turn, and some
@@ -119,7 +124,7 @@ impl Cluster {
     }
 
     fn replicate(&mut self, request: &Request<'_>) -> Outcome {
-        let key = self.named(request.args.get(2))?;
+        let key = self.find_named_node(request.args.get(2))?;
         if key == MYSELF {
             return Err(Error::text("ERR Can't replicate myself"));
         }
@@ -167,12 +172,12 @@ impl Cluster {
             self.promote(epoch);
         } else if is_forced {
             info!("Forced failover user request accepted.");
-            self.begin_manual_failover(Manual::Forced);
+            self.begin_manual_failover(ManualStep::Forced);
         } else if primary.has_failed() || self.bus.established(primary.outgoing).is_none() {
             return Err(Error::text("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE"));
         } else {
             info!("Manual failover user request accepted.");
-            self.begin_manual_failover(Manual::Requested);
+            self.begin_manual_failover(ManualStep::Requested);
         }
         Ok(())
     }
@@ -225,7 +230,7 @@ impl Cluster {
     }
 
     fn kill_links(&mut self, args: &Args<'_>) -> Outcome {
-        let key = self.named(args.get(4))?;
+        let key = self.find_named_node(args.get(4))?;
         if key == MYSELF {
             return Err(Error::text("ERR Cannot free cluster link(s) to myself"));
         }
@@ -234,7 +239,7 @@ impl Cluster {
             b"to" => [outgoing, None],
             b"from" => [None, incoming],
             b"all" => [outgoing, incoming],
-            _ => return Err(about("ERR Unknown direction ", args.get(3))),
+            _ => return Err(error_with_argument("ERR Unknown direction ", args.get(3))),
         };
         // As in Redis, the link stays down for a moment.
         self.table[key].dial_ms = self.now() + super::bus::REDIAL_MS;
@@ -244,7 +249,7 @@ impl Cluster {
 }
 
 /// Returns an error whose text ends with a command argument.
-pub fn about(text: &str, word: &[u8]) -> Error {
+pub fn error_with_argument(text: &str, word: &[u8]) -> Error {
     Error::concat(&[text.as_bytes(), clipped(word)])
 }
 

@@ -40,7 +40,7 @@ pub enum Election {
         next_ms: u64,
     },
     /// The primary has failed, but this replica is not eligible for automatic failover.
-    Barred,
+    Ineligible,
     /// Waits for the offsets of the other replicas.
     Surveying {
         since_ms: u64,
@@ -122,11 +122,11 @@ impl Cluster {
 
     /// Advances the election from the primary's failure up to the vote request.
     fn prepare(&mut self, primary: Key, election: Option<Election>) -> Election {
-        if let Some(obstacle) = self.obstacle() {
-            if !matches!(election, Some(Election::Barred)) {
+        if let Some(obstacle) = self.ineligibility_reason() {
+            if !matches!(election, Some(Election::Ineligible)) {
                 warn!("Currently unable to failover: {obstacle}");
             }
-            return Election::Barred;
+            return Election::Ineligible;
         }
         let next = match election {
             Some(Election::Waiting { since_ms }) => {
@@ -142,7 +142,7 @@ impl Cluster {
                 info!("Start of election delayed for {delay_ms} milliseconds (rank #{rank}, offset {offset}).");
                 Election::Waiting { since_ms: self.now() }
             }
-            None | Some(Election::Polling { .. } | Election::Barred | Election::Asking(_)) => {
+            None | Some(Election::Polling { .. } | Election::Ineligible | Election::Asking(_)) => {
                 self.table[primary].replicas.clone().into_iter().for_each(|replica| self.ping(replica, Vec::new()));
                 Election::Surveying { since_ms: self.now() }
             }
@@ -150,7 +150,7 @@ impl Cluster {
         self.prepare(primary, Some(next))
     }
 
-    fn obstacle(&self) -> Option<&'static str> {
+    fn ineligibility_reason(&self) -> Option<&'static str> {
         let factor = u64::from(self.config.cluster_replica_validity_factor);
         let max_age_ms = u64::from(self.config.repl_ping_replica_period) * 1000 + self.node_timeout() * (factor + 1);
         let is_recent =
@@ -211,7 +211,7 @@ impl Cluster {
     fn send_vote_request(&mut self, nodes: &[Key]) {
         // Do not forward a FAIL state that is old or was loaded from nodes.conf: other nodes may have seen the primary
         // return.
-        let primary = &self.table[self.table.head(MYSELF)];
+        let primary = &self.table[self.table.primary_or_self(MYSELF)];
         if let Health::Failed { since_ms } = primary.health
             && since_ms > self.clock.started_ms
             && self.now() <= since_ms + self.node_timeout()
@@ -274,7 +274,7 @@ impl Cluster {
         if !self.myself().is_voter() {
             return;
         }
-        match self.judge_request(link, sender, header) {
+        match self.check_vote_request(link, sender, header) {
             Ok(primary) => {
                 info!("Failover auth granted to {} for epoch {}", self.table[sender], self.current_epoch);
                 self.voter.last_epoch = self.current_epoch;
@@ -294,7 +294,7 @@ impl Cluster {
 
     /// Returns the primary that the candidate may replace, or the reason for denying the vote. Answers an outdated
     /// claim with UPDATE.
-    fn judge_request(&mut self, link: LinkId, sender: Key, header: &Header) -> Result<NodeId, &'static str> {
+    fn check_vote_request(&mut self, link: LinkId, sender: Key, header: &Header) -> Result<NodeId, &'static str> {
         if header.current_epoch < self.current_epoch {
             return Err("its epoch is outdated");
         }

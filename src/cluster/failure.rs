@@ -48,7 +48,7 @@ impl State {
 impl Cluster {
     pub(super) fn suspects_at(&self, node: &Node) -> Option<u64> {
         let ping_sent_ms = node.ping_sent_ms.filter(|_| node.is_healthy())?;
-        let silent_ms = (node.heard_ms + self.node_timeout()).max(ping_sent_ms + self.node_timeout() / 2);
+        let silent_ms = (node.last_seen_ms + self.node_timeout()).max(ping_sent_ms + self.node_timeout() / 2);
         Some(match (node.refused_since_ms, self.config.cluster_refused_after) {
             (None, _) | (_, 0) => silent_ms,
             (Some(since_ms), after_ms) => silent_ms.min(since_ms + after_ms),
@@ -59,12 +59,12 @@ impl Cluster {
         debug!("*** NODE {} possibly failing", self.table[key]);
         self.table.set_health(key, Health::Suspected);
         self.state.is_current = false;
-        self.news.health.insert(key);
+        self.pending_pushes.health.insert(key);
         self.fail_on_quorum(key);
     }
 
     /// Handles a PONG on the node's outgoing link.
-    pub(super) fn answered(&mut self, key: Key) {
+    pub(super) fn on_pong(&mut self, key: Key) {
         let (now_ms, fail_duration) = (self.now(), FAIL_DURATION * self.node_timeout());
         let node = &mut self.table[key];
         (node.ping_sent_ms, node.pong_received_ms, node.dials) = (None, now_ms, 0);
@@ -79,7 +79,7 @@ impl Cluster {
             }
         }
         self.table.set_health(key, Health::Ok);
-        self.news.health.insert(key);
+        self.pending_pushes.health.insert(key);
     }
 
     pub(super) fn on_report(&mut self, voter: Key, key: Key, entry: &Gossip) {

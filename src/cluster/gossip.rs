@@ -25,7 +25,7 @@ const FULL_GOSSIP_MS_PER_NODE: u64 = 2;
 
 impl Cluster {
     pub(super) fn header(&self, body: &Body<'_>) -> Header {
-        let (myself, head) = (self.myself(), &self.table[self.table.head(MYSELF)]);
+        let (myself, head) = (self.myself(), &self.table[self.table.primary_or_self(MYSELF)]);
         let paused_offset = self.handover.paused_offset();
         let options = match body {
             Body::Heartbeat(..) => option::EXTENSIONS,
@@ -63,14 +63,15 @@ impl Cluster {
     pub(super) fn routine_ping(&mut self, key: Key) {
         let node = &self.table[key];
         let has_questions = node.is_voter() && !self.table.suspected().is_empty();
-        if has_questions || node.incoming.is_none() || !node.outgoing.is_some_and(|link| self.is_in_step(link)) {
+        if has_questions || node.incoming.is_none() || !node.outgoing.is_some_and(|link| self.is_link_up_to_date(link))
+        {
             self.greet(key);
         } else if let Some(link) = self.begin_ping(key) {
             self.send_frame(link, wire::encode_beat(kind::PING, self.myself().offset));
         }
     }
 
-    fn is_in_step(&self, link: LinkId) -> bool {
+    fn is_link_up_to_date(&self, link: LinkId) -> bool {
         self.bus.links.get(&link).is_some_and(|link| link.revision == Some(self.revision))
     }
 
@@ -78,14 +79,14 @@ impl Cluster {
     pub(super) fn ping(&mut self, key: Key, mut about: Vec<Key>) {
         let Some(link) = self.begin_ping(key) else { return };
         let start = self.rng.below(self.table.len()) as Key;
-        about.extend(some_of(self.table.suspected(), start));
+        about.extend(sample_from(self.table.suspected(), start));
         about.extend(self.myself().primary().filter(|primary| !self.table[*primary].is_healthy()));
         self.send_heartbeat(link, kind::PING, about);
     }
 
     fn begin_ping(&mut self, key: Key) -> Option<LinkId> {
         let id = self.table[key].outgoing?;
-        self.bus.links.get_mut(&id).filter(|link| link.ends.is_some())?.pinged_ms = self.clock.now_ms;
+        self.bus.links.get_mut(&id).filter(|link| link.addresses.is_some())?.pinged_ms = self.clock.now_ms;
         self.table[key].ping_sent_ms.get_or_insert(self.clock.now_ms);
         self.schedule(key);
         Some(id)
@@ -93,14 +94,22 @@ impl Cluster {
 
     /// Exchanges full heartbeats with one random node.
     pub(super) fn gossip_round(&mut self) {
-        let Some(peer) = self.table.rotated(&mut self.rng).find(|key| self.table[*key].is_linked()) else { return };
+        let Some(peer) = self.table.peers_from_random_start(&mut self.rng).find(|key| self.table[*key].is_linked())
+        else {
+            return;
+        };
         let start = self.rng.below(self.table.len()) as Key;
-        let about = self.table.rotated(&mut self.rng).take(1).chain(some_of(self.table.failed(), start)).collect();
+        let about = self
+            .table
+            .peers_from_random_start(&mut self.rng)
+            .take(1)
+            .chain(sample_from(self.table.failed(), start))
+            .collect();
         self.ping(peer, about);
     }
 
     pub(super) fn answer_beat(&mut self, link: LinkId) {
-        if self.is_in_step(link) {
+        if self.is_link_up_to_date(link) {
             self.send_frame(link, wire::encode_beat(kind::PONG, self.myself().offset));
         } else {
             self.pong(link, Vec::new());
@@ -125,8 +134,8 @@ impl Cluster {
         self.send_heartbeat(link, kind::PONG, about);
     }
 
-    pub(super) fn send_news(&mut self) {
-        let news = take(&mut self.news);
+    pub(super) fn send_pending_pushes(&mut self) {
+        let news = take(&mut self.pending_pushes);
         if news.for_all {
             self.push(self.table.peers(), &news.joined);
         } else if news.for_replicas {
@@ -154,7 +163,7 @@ impl Cluster {
     }
 
     fn send_heartbeat(&mut self, id: LinkId, kind: u16, mut about: Vec<Key>) {
-        let Some(link) = self.bus.links.get_mut(&id).filter(|link| link.ends.is_some()) else { return };
+        let Some(link) = self.bus.links.get_mut(&id).filter(|link| link.addresses.is_some()) else { return };
         let is_push = kind == kind::PONG && matches!(id, LinkId::Outgoing(_));
         if link.dialect == Dialect::Basalt && !is_push {
             link.revision = Some(self.revision);
@@ -163,8 +172,10 @@ impl Cluster {
         // Until the peer has answered on the outgoing link, it is unknown whether it needs a gossip sample.
         let is_greeting = peer.is_some_and(|key| self.table[key].outgoing == Some(id) && !self.table[key].is_linked());
         if !is_basalt && !is_greeting {
-            let linked =
-                self.table.rotated(&mut self.rng).filter(|key| self.table[*key].is_linked() && Some(*key) != peer);
+            let linked = self
+                .table
+                .peers_from_random_start(&mut self.rng)
+                .filter(|key| self.table[*key].is_linked() && Some(*key) != peer);
             about.extend(linked.take(MIN_SAMPLE.max(self.table.len() / 10)));
             about.extend(self.table.suspected().iter().chain(self.table.failed()));
         }
@@ -194,7 +205,7 @@ impl Cluster {
     }
 }
 
-fn some_of(nodes: &BTreeSet<Key>, start: Key) -> impl Iterator<Item = Key> {
+fn sample_from(nodes: &BTreeSet<Key>, start: Key) -> impl Iterator<Item = Key> {
     nodes.range(start..).chain(nodes.range(..start)).take(MAX_QUESTIONS).copied()
 }
 

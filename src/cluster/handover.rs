@@ -26,12 +26,12 @@ const OFFSET_POLL_MS: u64 = 20;
 #[derive(Default)]
 pub struct Handover {
     /// The manual failover in progress, and its deadline.
-    manual: Option<(Manual, u64)>,
+    manual: Option<(ManualStep, u64)>,
     leaving: Option<Leaving>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Manual {
+pub enum ManualStep {
     /// The primary's first step. `Pausing` and `Paused` follow.
     Draining(Drain),
     Pausing,
@@ -69,12 +69,12 @@ enum Succession {
 
 impl Handover {
     pub fn paused_offset(&self) -> Option<u64> {
-        if let Some((Manual::Paused { offset }, _)) = self.manual { Some(offset) } else { None }
+        if let Some((ManualStep::Paused { offset }, _)) = self.manual { Some(offset) } else { None }
     }
 
     /// Whether this replica should request votes although its primary has not failed.
     pub fn is_ready(&self) -> bool {
-        matches!(self.manual, Some((Manual::Ready { .. } | Manual::Forced, _)))
+        matches!(self.manual, Some((ManualStep::Ready { .. } | ManualStep::Forced, _)))
     }
 
     /// Whether this primary has reported itself failed, and waits for a replica to take over.
@@ -91,13 +91,13 @@ impl Cluster {
 
     /// Whether a manual failover waits for this replica's append-only file, which must then be synced immediately.
     pub fn awaits_disk(&self) -> bool {
-        matches!(self.handover.manual, Some((Manual::CatchingUp { .. }, _)))
+        matches!(self.handover.manual, Some((ManualStep::CatchingUp { .. }, _)))
     }
 
     /// Returns the condition that a planned failover waits for. The driver replies with
     /// [`Event::Drained`](super::Event::Drained).
     pub fn wanted_drain(&self) -> Option<Drain> {
-        let Some((Manual::Draining(drain), _)) = self.handover.manual else { return None };
+        let Some((ManualStep::Draining(drain), _)) = self.handover.manual else { return None };
         (!self.has_contestable_import()).then_some(drain)
     }
 
@@ -117,11 +117,11 @@ impl Cluster {
     }
 
     /// Starts a manual failover on this replica at `step`.
-    pub(super) fn begin_manual_failover(&mut self, step: Manual) {
+    pub(super) fn begin_manual_failover(&mut self, step: ManualStep) {
         self.election = None;
         self.handover.manual = Some((step, self.now() + self.config.cluster_manual_failover_timeout));
-        if step == Manual::Requested {
-            self.send(&[self.table.head(MYSELF)], &Body::ManualFailover);
+        if step == ManualStep::Requested {
+            self.send(&[self.table.primary_or_self(MYSELF)], &Body::ManualFailover);
         }
     }
 
@@ -134,7 +134,7 @@ impl Cluster {
             && self.handover.leaving.is_none()
         {
             info!("My primary {} is shutting down: starting a manual failover.", self.table[sender]);
-            self.begin_manual_failover(Manual::Requested);
+            self.begin_manual_failover(ManualStep::Requested);
         }
     }
 
@@ -142,27 +142,29 @@ impl Cluster {
     fn pause_for(&mut self, replica: Key) {
         let drain = if self.table[replica].dialect == Dialect::Basalt { Drain::HandOvers } else { Drain::Removals };
         let step = match self.handover.manual {
-            None => Manual::Draining(drain),
-            Some((Manual::Draining(before), _)) => Manual::Draining(drain.max(before)),
+            None => ManualStep::Draining(drain),
+            Some((ManualStep::Draining(before), _)) => ManualStep::Draining(drain.max(before)),
             Some((step, _)) => step,
         };
         let until_ms = self.now() + self.config.cluster_manual_failover_timeout + PAUSE_MARGIN_MS;
         self.handover.manual = Some((step, until_ms));
-        if let Manual::Paused { offset } = step {
+        if let ManualStep::Paused { offset } = step {
             self.writes_paused(offset);
         }
     }
 
     pub(super) fn drained(&mut self) {
-        if let Some((step @ Manual::Draining(_), _)) = &mut self.handover.manual {
-            *step = Manual::Pausing;
+        if let Some((step @ ManualStep::Draining(_), _)) = &mut self.handover.manual {
+            *step = ManualStep::Pausing;
             self.actions.push(Action::PauseWrites);
         }
     }
 
     pub(super) fn writes_paused(&mut self, offset: u64) {
-        let Some((step @ (Manual::Pausing | Manual::Paused { .. }), _)) = &mut self.handover.manual else { return };
-        *step = Manual::Paused { offset };
+        let Some((step @ (ManualStep::Pausing | ManualStep::Paused { .. }), _)) = &mut self.handover.manual else {
+            return;
+        };
+        *step = ManualStep::Paused { offset };
         self.changed_in_memory();
         self.push(self.myself().replicas.clone(), &[]);
     }
@@ -170,12 +172,12 @@ impl Cluster {
     pub(super) fn watch_for_pause(&mut self, sender: Key, header: &Header) {
         if header.options & option::PAUSED != 0
             && self.myself().primary() == Some(sender)
-            && let Some((step @ (Manual::Requested | Manual::CatchingUp { .. }), _)) = &mut self.handover.manual
+            && let Some((step @ (ManualStep::Requested | ManualStep::CatchingUp { .. }), _)) = &mut self.handover.manual
         {
-            if *step == Manual::Requested {
+            if *step == ManualStep::Requested {
                 info!("Received replication offset for paused primary manual failover: {}", header.offset);
             }
-            *step = Manual::CatchingUp { offset: header.offset };
+            *step = ManualStep::CatchingUp { offset: header.offset };
         }
     }
 
@@ -190,13 +192,13 @@ impl Cluster {
         // After a crash of this node, the old primary would replace its own files with what is on this disk.
         let has_synced = |offset| state.synced_offset.is_none_or(|synced| synced >= offset);
         let next = match step {
-            Manual::CatchingUp { offset } if has_reached(offset) && has_synced(offset) && !state.is_link_down => {
+            ManualStep::CatchingUp { offset } if has_reached(offset) && has_synced(offset) && !state.is_link_down => {
                 info!("All primary replication stream processed, manual failover can start.");
-                Manual::Ready { offset }
+                ManualStep::Ready { offset }
             }
-            Manual::Ready { offset } if !has_reached(offset) => {
+            ManualStep::Ready { offset } if !has_reached(offset) => {
                 warn!("A full synchronization has begun: the manual failover waits for its end.");
-                Manual::CatchingUp { offset }
+                ManualStep::CatchingUp { offset }
             }
             _ => return,
         };
@@ -207,7 +209,7 @@ impl Cluster {
     /// final.
     pub(super) fn on_restart(&mut self, node: Key) {
         if self.myself().primary() == Some(node)
-            && matches!(self.handover.manual, Some((Manual::CatchingUp { .. } | Manual::Ready { .. }, _)))
+            && matches!(self.handover.manual, Some((ManualStep::CatchingUp { .. } | ManualStep::Ready { .. }, _)))
         {
             warn!("Manual failover aborted: my primary has restarted.");
             self.end_handover();
@@ -215,7 +217,7 @@ impl Cluster {
     }
 
     pub(super) fn end_handover(&mut self) {
-        if let Some((Manual::Pausing | Manual::Paused { .. }, _)) = self.handover.manual.take() {
+        if let Some((ManualStep::Pausing | ManualStep::Paused { .. }, _)) = self.handover.manual.take() {
             self.actions.push(Action::ResumeWrites);
         }
     }

@@ -35,7 +35,7 @@ pub enum Event<'a> {
     /// The next bytes of the link's stream, not necessarily whole frames.
     Received { link: LinkId, bytes: &'a [u8] },
     /// The link has ended, or could not be established.
-    Lost { link: LinkId, reason: Loss },
+    Lost { link: LinkId, reason: LossReason },
     /// Whether the last `nodes_conf` was written to disk. Votes are sent only after that. The driver retries after a
     /// failure.
     Saved(bool),
@@ -84,7 +84,7 @@ pub enum Interruption {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum LossReason {
     /// Nothing listens at the address.
     Refused,
     /// `cluster-link-sendbuf-limit` was exceeded.

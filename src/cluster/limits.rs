@@ -18,6 +18,6 @@ pub const MAX_CONTROL_FRAME_BYTES: usize = 4 << 20;
 /// The maximum length of a name. Longer names are truncated.
 pub const MAX_NAME_BYTES: usize = 255;
 /// The maximum number of per-shard endpoints in a valid message.
-pub const MAX_CORES: u16 = 4096;
+pub const MAX_SHARD_ENDPOINTS: u16 = 4096;
 /// The maximum epoch. Epochs do not grow beyond it, and a message or file with a greater one is invalid.
 pub const MAX_EPOCH: u64 = i64::MAX as u64;

@@ -59,14 +59,14 @@ impl Cluster {
         self.table.identify(key, header.sender);
         self.table[key].address = address;
         info!("Successfully completed handshake with {}", self.table[key]);
-        self.news.joined.push(key);
+        self.pending_pushes.joined.push(key);
         self.announce();
         self.ping(key, self.table.peers());
         Some(key)
     }
 
     /// Handles a message whose sender is not the node that the link belongs to.
-    pub(super) fn wrong_node(&mut self, key: Key, link: LinkId, header: &Header) {
+    pub(super) fn on_sender_mismatch(&mut self, key: Key, link: LinkId, header: &Header) {
         let is_by_name = self.bus.links.get(&link).is_some_and(|link| link.is_dialled_by_name);
         let node = &mut self.table[key];
         // Do not invite the server that has taken over the address.
@@ -87,7 +87,7 @@ impl Cluster {
     fn address_of_sender(&self, link: LinkId, header: &Header) -> Option<Address> {
         let mut address = header.address.clone();
         if address.ip.is_empty() {
-            address.ip = self.bus.links.get(&link)?.ends?.peer_ip.to_string();
+            address.ip = self.bus.links.get(&link)?.addresses?.peer_ip.to_string();
         }
         Some(address)
     }
@@ -97,7 +97,7 @@ impl Cluster {
         if !is_open || matches!(link, LinkId::Outgoing(_)) || !self.config.cluster_announce_ip.is_empty() {
             return;
         }
-        let Some(ends) = self.bus.links.get(&link).and_then(|link| link.ends) else { return };
+        let Some(ends) = self.bus.links.get(&link).and_then(|link| link.addresses) else { return };
         self.bus.knows_own_ip = true;
         let ip = ends.own_ip.to_string();
         if self.myself().address.ip != ip {
@@ -181,7 +181,7 @@ impl Cluster {
     pub(super) fn learn_forgotten(&mut self, sender: Key, forgotten: &[(NodeId, u64)]) {
         for (id, ttl_s) in forgotten {
             if let Some(key) =
-                self.table.find(id).filter(|key| ![MYSELF, self.table.head(MYSELF), sender].contains(key))
+                self.table.find(id).filter(|key| ![MYSELF, self.table.primary_or_self(MYSELF), sender].contains(key))
             {
                 self.forget(key, *ttl_s);
             }

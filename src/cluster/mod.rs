@@ -12,11 +12,11 @@
 //! - Each step is triggered by the event that enables it, not by polling.
 //! - Between Basalt nodes, the cost of a heartbeat without changes is independent of the number of nodes and slots.
 
-pub mod fresh_claims;
 mod bus;
 mod commands;
 mod election;
 mod failure;
+pub mod fresh_claims;
 mod gossip;
 mod handover;
 mod interface;
@@ -92,7 +92,7 @@ pub struct Cluster {
     /// See [`wire::Mark`].
     incarnation: u32,
     revision: u32,
-    news: News,
+    pending_pushes: PendingPushes,
     clock: Clock,
     rng: Rng,
     is_unsaved: bool,
@@ -102,7 +102,7 @@ pub struct Cluster {
 
 /// Changes to push to peers at the end of the current event.
 #[derive(Default)]
-struct News {
+struct PendingPushes {
     /// Whether this node has changed in a way that concerns all nodes. `for_replicas` concerns only its replicas.
     for_all: bool,
     for_replicas: bool,
@@ -156,7 +156,7 @@ impl Cluster {
             has_chosen_primary: false,
             incarnation: rng.next_u64() as u32,
             revision: 0,
-            news: News::default(),
+            pending_pushes: PendingPushes::default(),
             clock: Clock { now_ms, started_ms: now_ms, round_ms: now_ms + ROUND_MS, wake_ms: now_ms },
             rng,
             is_unsaved: true,
@@ -206,21 +206,22 @@ impl Cluster {
         self.config = config.clone();
         self.state.is_current = false;
         self.table.peers().into_iter().for_each(|key| self.schedule(key));
-        self.settle();
+        self.advance_all();
     }
 
     pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
         self.advance_clock(now_ms);
         match event {
-            Event::Woken => self.woken(),
-            Event::Connected { link, own_ip, peer_ip } => self.connected(link, own_ip, peer_ip),
-            Event::Received { link, bytes } => self.received(link, bytes),
-            Event::Lost { link, reason } => self.lost(link, reason),
+            Event::Woken => self.on_timer(),
+            Event::Connected { link, own_ip, peer_ip } => self.on_connected(link, own_ip, peer_ip),
+            Event::Received { link, bytes } => self.on_received(link, bytes),
+            Event::Lost { link, reason } => self.on_link_lost(link, reason),
             Event::Saved(true) => self.send_saved_vote(),
             Event::Saved(false) => {}
             Event::Replication(state) => {
                 // CLUSTER SLOTS lists a replica only when it has data.
-                self.news.for_all |= self.myself().is_replica() && (state.offset == 0) != (self.myself().offset == 0);
+                self.pending_pushes.for_all |=
+                    self.myself().is_replica() && (state.offset == 0) != (self.myself().offset == 0);
                 self.table[MYSELF].offset = state.offset;
                 self.replication = state;
             }
@@ -230,7 +231,7 @@ impl Cluster {
             Event::Cores(cores) => {
                 let profile = Profile { cores, ..self.myself().profile().clone() };
                 if self.table[MYSELF].set_profile(&profile) {
-                    self.news.for_all = true;
+                    self.pending_pushes.for_all = true;
                     self.changed_in_memory();
                 }
             }
@@ -247,7 +248,7 @@ impl Cluster {
             Event::Leave => self.leave(),
             Event::Stay => self.stay(),
         }
-        self.settle();
+        self.advance_all();
     }
 
     /// Sets the current time. A primary that was suspended for about the node timeout stops serving briefly, because it
@@ -262,7 +263,7 @@ impl Cluster {
         }
     }
 
-    fn woken(&mut self) {
+    fn on_timer(&mut self) {
         self.run_timers();
         if self.clock.round_ms <= self.now() {
             self.clock.round_ms = self.now() + ROUND_MS;
@@ -274,12 +275,12 @@ impl Cluster {
     }
 
     /// Takes all steps that an event or a command has enabled. Each step registers its next deadline again.
-    fn settle(&mut self) {
+    fn advance_all(&mut self) {
         self.clock.wake_ms = self.clock.round_ms;
         self.advance_handover();
         self.advance_election();
         self.update_state();
-        self.send_news();
+        self.send_pending_pushes();
         self.advance_leaving();
     }
 
@@ -361,7 +362,7 @@ impl Cluster {
 
     /// Records a change that must be saved and pushed to all peers immediately.
     fn announce(&mut self) {
-        self.news.for_all = true;
+        self.pending_pushes.for_all = true;
         self.changed();
     }
 }

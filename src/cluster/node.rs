@@ -140,7 +140,7 @@ pub struct Node {
     pub dials: u32,
     pub dial_ms: u64,
     /// When data last arrived from the node, or when it was added.
-    pub heard_ms: u64,
+    pub last_seen_ms: u64,
     /// The time of the oldest unanswered PING or connection attempt.
     pub ping_sent_ms: Option<u64>,
     /// The time of the last PONG, or 0 before the first.
@@ -177,7 +177,7 @@ impl Node {
             needs_meet: false,
             dials: 0,
             dial_ms: 0,
-            heard_ms: now_ms,
+            last_seen_ms: now_ms,
             ping_sent_ms: None,
             pong_received_ms: 0,
             refused_since_ms: None,

@@ -47,7 +47,7 @@ impl Cluster {
                 // Redis rejects a colon here.
                 address += &format!(",nodename={}", human_name.replace(':', "_"));
             }
-            address += &format!(",shard-id={}", self.table[self.table.head(key)].shard);
+            address += &format!(",shard-id={}", self.table[self.table.primary_or_self(key)].shard);
             text += &self.node_line(key, &address);
             text.push('\n');
             if let Some(name) = &node.met_as {
@@ -68,7 +68,7 @@ impl Cluster {
             node.primary().map_or("-".into(), |primary| self.table[primary].id.to_string()),
             node.ping_sent_ms.unwrap_or(0),
             node.pong_received_ms,
-            self.table[self.table.head(key)].config_epoch,
+            self.table[self.table.primary_or_self(key)].config_epoch,
             if key == MYSELF || self.bus.established(node.outgoing).is_some() { "connected" } else { "disconnected" },
             node.slots,
         );

@@ -28,7 +28,7 @@ impl Cluster {
         if header.slots.is_empty() {
             self.learn_shard(sender, heartbeat.shard.or(self.table[sender].is_replica().then_some(header.sender)));
         }
-        self.take_claim(sender, header.config_epoch, &header.slots);
+        self.apply_claim(sender, header.config_epoch, &header.slots);
         self.learn_shard(sender, heartbeat.shard);
         // While a replica may be taking over, a new epoch of this node could outrank the one that the replica wins.
         let may_take_epoch = self.handover.paused_offset().is_none();
@@ -78,7 +78,7 @@ impl Cluster {
                     self.follow_as_sub_replica(heir);
                 }
                 if header.config_epoch > self.table[heir].config_epoch {
-                    self.take_claim(heir, header.config_epoch, &header.slots);
+                    self.apply_claim(heir, header.config_epoch, &header.slots);
                 }
                 if self.table[heir].is_primary() {
                     let left = &self.table[sender].slots;
@@ -86,7 +86,7 @@ impl Cluster {
                 }
             }
             self.table.set_role(sender, Role::Replica(primary));
-            self.news.for_replicas |= primary == Some(MYSELF);
+            self.pending_pushes.for_replicas |= primary == Some(MYSELF);
             self.changed();
         }
         if let Some(primary) = primary.filter(|_| self.myself().primary() == Some(sender))
@@ -114,12 +114,12 @@ impl Cluster {
     pub(super) fn on_update(&mut self, id: &NodeId, epoch: u64, slots: &Ranges) {
         if let Some(key) = self.table.find(id).filter(|key| *key != MYSELF && self.table[*key].config_epoch < epoch) {
             self.current_epoch = self.current_epoch.max(epoch);
-            self.take_claim(key, epoch, slots);
+            self.apply_claim(key, epoch, slots);
         }
     }
 
     /// Applies a node's claim to be the primary of exactly these slots in this epoch.
-    fn take_claim(&mut self, key: Key, epoch: u64, slots: &Ranges) {
+    fn apply_claim(&mut self, key: Key, epoch: u64, slots: &Ranges) {
         let was_replica = self.table[key].is_replica();
         if was_replica {
             self.table.set_role(key, Role::Primary);
@@ -129,7 +129,7 @@ impl Cluster {
             self.redirect_open_slots(key);
             self.changed();
         }
-        let head = self.table.head(MYSELF);
+        let head = self.table.primary_or_self(MYSELF);
         let contested = self.contested_imports(key, slots);
         let lost = self.transfer_slots(key, epoch, &slots.without(&contested));
         if !contested.is_empty() {
@@ -166,7 +166,7 @@ impl Cluster {
             if self.table.claimant(slot).is_some_and(|owner| self.table[owner].config_epoch >= epoch) {
                 continue;
             }
-            if self.table.owner(slot) == Some(self.table.head(MYSELF)) {
+            if self.table.owner(slot) == Some(self.table.primary_or_self(MYSELF)) {
                 lost.insert(slot);
             }
             let is_move_over = match self.open_slots.get(&slot) {
@@ -176,7 +176,7 @@ impl Cluster {
             };
             if is_move_over {
                 self.open_slots.remove(&slot);
-                self.news.for_replicas = true;
+                self.pending_pushes.for_replicas = true;
             }
             self.table.set_owner(slot, Some(key));
             self.changed();
@@ -199,7 +199,7 @@ impl Cluster {
     /// Handles the loss of slots of this node or its primary to `heir`. If they were the last, this node may become a
     /// replica of `heir`.
     pub(super) fn shard_lost_slots(&mut self, heir: Key) {
-        if self.table[self.table.head(MYSELF)].is_voter() {
+        if self.table[self.table.primary_or_self(MYSELF)].is_voter() {
             return;
         }
         if self.config.cluster_allow_replica_migration || self.is_in_my_shard(heir) {
@@ -218,7 +218,7 @@ impl Cluster {
             if old.shard == new.shard && (old.is_replica() || old.config_epoch < new.config_epoch) {
                 info!("Failover at the other end of the migration of slot {slot}: continuing with node {new}");
                 *other = new.id;
-                self.news.for_replicas = true;
+                self.pending_pushes.for_replicas = true;
             }
         }
     }
@@ -265,8 +265,8 @@ impl Cluster {
         {
             self.table[MYSELF].config_epoch = self.next_epoch();
             info!("configEpoch collision with node {}. configEpoch set to {}", self.table[sender], self.current_epoch);
-            self.news.for_all |= self.table.len() <= SMALL_CLUSTER_NODES;
-            self.news.for_replicas = true;
+            self.pending_pushes.for_all |= self.table.len() <= SMALL_CLUSTER_NODES;
+            self.pending_pushes.for_replicas = true;
         }
     }
 
@@ -335,7 +335,7 @@ impl Cluster {
 
     /// Makes this replica a primary with the slots of its primary.
     pub(super) fn promote(&mut self, epoch: u64) {
-        let slots = self.table[self.table.head(MYSELF)].slots.clone();
+        let slots = self.table[self.table.primary_or_self(MYSELF)].slots.clone();
         self.change_role(Role::Primary);
         self.table.assign(&slots, Some(MYSELF));
         self.table[MYSELF].config_epoch = epoch;
@@ -356,7 +356,7 @@ impl Cluster {
 
     pub(super) fn migrate_to_orphan(&mut self) {
         let previous = self.orphan.take();
-        let Some(key) = self.orphan_for_me() else { return };
+        let Some(key) = self.orphan_to_migrate_to() else { return };
         let id = self.table[key].id;
         let since_ms = previous.filter(|(known, _)| *known == id).map_or(self.now(), |(_, since_ms)| since_ms);
         if self.now() < since_ms + ORPHAN_MS {
@@ -369,7 +369,7 @@ impl Cluster {
 
     /// Returns a primary without working replicas, if this node should migrate to it. The candidate is the replica with
     /// the smallest ID among those whose primaries have the most replicas.
-    fn orphan_for_me(&self) -> Option<Key> {
+    fn orphan_to_migrate_to(&self) -> Option<Key> {
         let table = &self.table;
         let count = |primary: &Node| primary.replicas.iter().filter(|key| !table[**key].has_failed()).count();
         let primary = &table[self.myself().primary()?];

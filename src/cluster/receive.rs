@@ -15,7 +15,7 @@ use super::{Action, Cluster, Interruption, LinkId, Publication};
 const DROP_ALL: i64 = -2;
 
 impl Cluster {
-    pub(super) fn received(&mut self, id: LinkId, bytes: &[u8]) {
+    pub(super) fn on_received(&mut self, id: LinkId, bytes: &[u8]) {
         let Some(link) = self.bus.links.get_mut(&id) else { return };
         link.received_ms = self.clock.now_ms;
         let mut buffer = std::mem::take(&mut link.input);
@@ -41,12 +41,12 @@ impl Cluster {
         link.input = if rest.len() == buffer.len() { buffer } else { rest.to_vec() };
         // A long message may take more than the node timeout to arrive.
         if let Some(key) = self.sender_on(id) {
-            self.heard(key);
+            self.mark_seen(key);
         }
     }
 
     fn reject(&mut self, link: LinkId, reason: &str) {
-        if let Some(ends) = self.bus.links.get(&link).and_then(|link| link.ends) {
+        if let Some(ends) = self.bus.links.get(&link).and_then(|link| link.addresses) {
             warn!("{reason} received on the Cluster bus from {}", ends.peer_ip);
         }
         self.close(link);
@@ -58,8 +58,8 @@ impl Cluster {
         (matches!(link, LinkId::Incoming(_)) || self.table[key].is_linked()).then_some(key)
     }
 
-    fn heard(&mut self, key: Key) {
-        self.table[key].heard_ms = self.now();
+    fn mark_seen(&mut self, key: Key) {
+        self.table[key].last_seen_ms = self.now();
         self.table[key].refused_since_ms = None;
     }
 
@@ -81,7 +81,7 @@ impl Cluster {
             Some(Packet::Ignored) => {}
             Some(Packet::Light(payload)) => {
                 if let Some(sender) = self.sender_on(link) {
-                    self.heard(sender);
+                    self.mark_seen(sender);
                     self.deliver(payload);
                 }
             }
@@ -98,12 +98,12 @@ impl Cluster {
     fn on_beat(&mut self, link: LinkId, kind: u16, offset: u64) {
         // Close the link. The peer identifies itself on a new one.
         let Some(sender) = self.sender_on(link) else { return self.close(link) };
-        self.heard(sender);
+        self.mark_seen(sender);
         self.table[sender].offset = offset;
         if kind == kind::PING {
             self.answer_beat(link);
         } else if let LinkId::Outgoing(_) = link {
-            self.answered(sender);
+            self.on_pong(sender);
         }
     }
 
@@ -111,12 +111,12 @@ impl Cluster {
         let linked = self.bus.links.get(&link).and_then(|link| link.node);
         let sender = match linked {
             Some(key) if self.table[key].role == Role::Handshake => self.finish_handshake(key, link, header),
-            Some(key) if self.table[key].id != header.sender => return self.wrong_node(key, link, header),
+            Some(key) if self.table[key].id != header.sender => return self.on_sender_mismatch(key, link, header),
             Some(key) => Some(key),
             None => self.table.find(&header.sender).filter(|key| *key != MYSELF),
         };
-        let Some(sender) = sender else { return self.on_stranger(link, header, body) };
-        self.heard(sender);
+        let Some(sender) = sender else { return self.on_unknown_sender(link, header, body) };
+        self.mark_seen(sender);
         self.table[sender].offset = header.offset;
         if header.current_epoch.max(header.config_epoch) > self.current_epoch {
             self.current_epoch = header.current_epoch.max(header.config_epoch);
@@ -150,7 +150,7 @@ impl Cluster {
         }
     }
 
-    fn on_stranger(&mut self, link: LinkId, header: &Header, body: &Body<'_>) {
+    fn on_unknown_sender(&mut self, link: LinkId, header: &Header, body: &Body<'_>) {
         let (LinkId::Incoming(_), Body::Heartbeat(kind @ (kind::PING | kind::MEET), heartbeat)) = (link, body) else {
             return;
         };
@@ -180,7 +180,7 @@ impl Cluster {
         let understands_more = self.learn_dialect(link, dialect);
         self.table[sender].dialect = dialect;
         self.learn_own_ip(link, kind);
-        if !self.is_overtaken(sender, header) {
+        if !self.is_outdated(sender, header) {
             self.table[sender].mark = header.mark;
             self.learn_address(sender, link, header);
             // The first heartbeat on a link may lack extensions, because the sender does not know this node's dialect
@@ -204,7 +204,7 @@ impl Cluster {
             self.answer_ping(link, header, heartbeat);
         } else if let LinkId::Outgoing(_) = link {
             let is_first_answer = !self.table[sender].is_linked();
-            self.answered(sender);
+            self.on_pong(sender);
             if understands_more {
                 self.ping(sender, Vec::new());
             }
@@ -215,7 +215,7 @@ impl Cluster {
     }
 
     /// Whether a newer heartbeat of the sender has arrived before this one, on the other link.
-    fn is_overtaken(&self, sender: Key, header: &Header) -> bool {
+    fn is_outdated(&self, sender: Key, header: &Header) -> bool {
         let node = &self.table[sender];
         match (node.mark, header.mark) {
             (Some(known), Some(mark)) => {

@@ -2,7 +2,7 @@
 
 use tracing::{debug, info};
 
-use super::commands::about;
+use super::commands::error_with_argument;
 use super::node::Direction;
 use super::ranges::Ranges;
 use super::table::{Key, MYSELF};
@@ -64,7 +64,7 @@ impl Cluster {
             (b"migrating", Some(node)) => self.open_slot(slot, Direction::Migrating, node)?,
             (b"importing", Some(node)) => self.open_slot(slot, Direction::Importing, node)?,
             (b"node", Some(node)) => {
-                let owner = self.require_primary(self.named(node)?)?;
+                let owner = self.require_primary(self.find_named_node(node)?)?;
                 if is_mine && owner != MYSELF && request.has_keys {
                     return Err(Error::with(format!(
                         "ERR Can't assign hashslot {slot} to a different node while I still hold keys for this hash slot."
@@ -78,7 +78,7 @@ impl Cluster {
             }
             _ => return Err(INVALID_ACTION),
         }
-        self.news.for_replicas = true;
+        self.pending_pushes.for_replicas = true;
         self.changed();
         Ok(())
     }
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     fn open_slot(&mut self, slot: u16, direction: Direction, node: &[u8]) -> Outcome {
-        let key = self.named(node).map_err(|_| about("ERR I don't know about node ", node))?;
+        let key = self.find_named_node(node).map_err(|_| error_with_argument("ERR I don't know about node ", node))?;
         let other = &self.table[self.require_primary(key)?];
         debug!("{direction:?} slot {slot}, with node {other}");
         self.open_slots.insert(slot, (direction, other.id));
@@ -96,10 +96,10 @@ impl Cluster {
     }
 
     fn give_slot(&mut self, slot: u16, owner: Key, request: &Request<'_>) {
-        let head = self.table.head(MYSELF);
+        let head = self.table.primary_or_self(MYSELF);
         let is_loss = self.table.owner(slot) == Some(head) && owner != head;
         self.table.set_owner(slot, Some(owner));
-        self.news.for_all |= owner == MYSELF;
+        self.pending_pushes.for_all |= owner == MYSELF;
         match self.open_slots.get(&slot) {
             Some((Direction::Migrating, _)) if is_loss || !request.has_keys => drop(self.open_slots.remove(&slot)),
             Some((Direction::Importing, _)) if owner == head => {

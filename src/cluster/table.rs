@@ -22,7 +22,7 @@ use crate::types::rng::Rng;
 /// A node's index in the table. It may be reused after the node is removed.
 pub type Key = u16;
 pub const MYSELF: Key = 0;
-const NOBODY: Key = Key::MAX;
+const NO_OWNER: Key = Key::MAX;
 
 pub struct Table {
     nodes: Slab<Node>,
@@ -44,7 +44,7 @@ impl Table {
         let mut table = Table {
             nodes: Slab::new(),
             keys: HashMap::new(),
-            owners: vec![NOBODY; SLOTS.into()],
+            owners: vec![NO_OWNER; SLOTS.into()],
             unclaimed: Ranges::default(),
             suspected: BTreeSet::new(),
             failed: BTreeSet::new(),
@@ -138,7 +138,7 @@ impl Table {
                 self.voters.remove(&(self[old].id, old));
             }
         }
-        self.owners[usize::from(slot)] = owner.unwrap_or(NOBODY);
+        self.owners[usize::from(slot)] = owner.unwrap_or(NO_OWNER);
         if let Some(new) = owner {
             debug_assert!(self[new].is_primary());
             if !self[new].is_voter() {
@@ -150,7 +150,7 @@ impl Table {
     }
 
     pub fn owner(&self, slot: u16) -> Option<Key> {
-        Some(self.owners[usize::from(slot)]).filter(|owner| *owner != NOBODY)
+        Some(self.owners[usize::from(slot)]).filter(|owner| *owner != NO_OWNER)
     }
 
     /// Returns the slot's owner, unless it has given the slot up.
@@ -187,14 +187,14 @@ impl Table {
     }
 
     /// Iterates once over the other nodes, starting at a random position.
-    pub fn rotated(&self, rng: &mut Rng) -> impl Iterator<Item = Key> + use<'_> {
+    pub fn peers_from_random_start(&self, rng: &mut Rng) -> impl Iterator<Item = Key> + use<'_> {
         let end = self.nodes.iter().next_back().map_or(1, |(key, _)| key + 1);
         let start = 1 + rng.below(end.max(2) - 1);
         (start..end).chain(1..start).filter(|key| self.nodes.contains(*key)).map(|key| key as Key)
     }
 
     /// Returns the node's primary, or the node itself if it has none.
-    pub fn head(&self, key: Key) -> Key {
+    pub fn primary_or_self(&self, key: Key) -> Key {
         self[key].primary().unwrap_or(key)
     }
 

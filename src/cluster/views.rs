@@ -209,7 +209,7 @@ impl Cluster {
         let mut heads: BTreeMap<NodeId, Key> = self.table.voters().map(|key| (self.table[key].shard, key)).collect();
         let mut shards: BTreeMap<Key, Vec<Key>> = BTreeMap::new();
         for (key, _) in self.table.members() {
-            let mut head = self.table.head(key);
+            let mut head = self.table.primary_or_self(key);
             if !self.table[head].is_voter() {
                 head = *heads.entry(self.table[head].shard).or_insert(head);
             }
@@ -301,7 +301,7 @@ impl Cluster {
             field(name, count as u64);
         }
         field("current_epoch", self.current_epoch);
-        field("my_epoch", table[table.head(MYSELF)].config_epoch);
+        field("my_epoch", table[table.primary_or_self(MYSELF)].config_epoch);
         for (direction, traffic) in [("sent", &stats.sent), ("received", &stats.received)] {
             for (name, count) in kind::NAMES.iter().zip(traffic.messages).filter(|(_, count)| *count > 0) {
                 field(&format!("stats_messages_{name}_{direction}"), count);

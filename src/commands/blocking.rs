@@ -111,7 +111,15 @@ pub struct Block {
 
 impl Block {
     pub fn on(keys: Range<usize>, kind: Kind, until_ms: Option<u64>, at_timeout: TimeoutReply) -> Block {
-        Block { keys, kind, wake_conditions: Vec::new(), until_ms, timeout_reply: at_timeout, extra_key: None, wakes_on_delete: false }
+        Block {
+            keys,
+            kind,
+            wake_conditions: Vec::new(),
+            until_ms,
+            timeout_reply: at_timeout,
+            extra_key: None,
+            wakes_on_delete: false,
+        }
     }
 
     pub fn extra_key(self, argument: usize) -> Block {
@@ -214,7 +222,8 @@ mod tests {
 
     #[test]
     fn timeouts() {
-        let seconds = |text: &str| deadline_from_seconds(text.as_bytes(), 1000).map_err(|error| error.message().to_vec());
+        let seconds =
+            |text: &str| deadline_from_seconds(text.as_bytes(), 1000).map_err(|error| error.message().to_vec());
         assert_eq!(seconds("0"), Ok(None));
         assert_eq!(seconds("1.5"), Ok(Some(2500)));
         assert_eq!(seconds("0.0001"), Ok(Some(1001)), "never rounded down to for ever");

@@ -7,10 +7,6 @@
 //!
 //! Knows keys, values and replies, but never connections, sockets or other shards.
 
-pub mod random_repeats;
-pub mod redaction;
-#[cfg(test)]
-mod recorded_replies;
 pub mod bitmap;
 pub mod blocking;
 pub mod clients;
@@ -27,6 +23,10 @@ pub mod list;
 pub mod lookup;
 pub mod options;
 pub mod propagation;
+pub mod random_repeats;
+#[cfg(test)]
+mod recorded_replies;
+pub mod redaction;
 pub mod replication;
 pub mod scan_options;
 pub mod scratch;

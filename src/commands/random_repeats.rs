@@ -8,7 +8,7 @@
 //! [`POOL_BYTES`]: crate::resp::POOL_BYTES
 
 use crate::keyspace::Rng;
-use crate::resp::{RandomDraws, Pool, Writer};
+use crate::resp::{Pool, RandomDraws, Writer};
 
 /// Reply bytes that are written eagerly: about 60,000 short elements.
 const EAGER_BYTES: usize = 1024 * 1024;

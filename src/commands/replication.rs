@@ -207,7 +207,10 @@ mod tests {
         let mut said = |line: &str| text(replconf(&mut capabilities, &words(line).args()));
         assert_eq!(said("replconf"), Ok(ReplconfReply::Ok));
         assert_eq!(said("replconf listening-port 6380 IP-Address 10.0.0.9"), Ok(ReplconfReply::Ok));
-        assert_eq!(said("replconf capa eof capa psync2 capa later capa basalt-frames version 8.1.0"), Ok(ReplconfReply::Ok));
+        assert_eq!(
+            said("replconf capa eof capa psync2 capa later capa basalt-frames version 8.1.0"),
+            Ok(ReplconfReply::Ok)
+        );
         assert_eq!(said("replconf rdb-only 1"), Ok(ReplconfReply::Ok));
         let unsupported = "ERR Unsupported rdb-filter-only option: x".to_owned();
         assert_eq!(said("replconf rdb-filter-only x"), Err(unsupported));

@@ -2,7 +2,7 @@
 
 use super::propagation::{Propagated, Propagation};
 use super::{Ctx, Error, Outcome, bitmap, generic, geo, hash, hyperloglog, list, set, sort, stream, string, zset};
-use crate::keyspace::{Keyspace, Policy, PolicyKind, DetachedValue, Value};
+use crate::keyspace::{DetachedValue, Keyspace, Policy, PolicyKind, Value};
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::slots::SLOTS;

@@ -22,7 +22,8 @@ const HEAD: &str = "\
 pub fn file() -> String {
     let mut text = HEAD.to_owned();
     for feature in Feature::ALL {
-        let directives: Vec<&Directive> = directives_of(feature).filter(|directive| directive.is_documented_in_full()).collect();
+        let directives: Vec<&Directive> =
+            directives_of(feature).filter(|directive| directive.is_documented_in_full()).collect();
         if directives.is_empty() {
             continue;
         }
@@ -36,7 +37,8 @@ pub fn file() -> String {
     }
     text.push_str("\n\n######## Accepted without effect\n\n");
     for feature in Feature::ALL {
-        let names: Vec<String> = directives_of(feature).filter(|directive| directive.has_no_effect()).map(all_names).collect();
+        let names: Vec<String> =
+            directives_of(feature).filter(|directive| directive.has_no_effect()).map(all_names).collect();
         if !names.is_empty() {
             paragraph(&mut text, &format!("{}: {}", feature.title(), names.join(", ")));
         }

@@ -15,7 +15,6 @@
 //!
 //! Knows nothing about connections, commands or executors. The code that receives a `Config` applies its settings.
 
-pub mod proc_title;
 mod absent;
 pub mod cli;
 mod directives;
@@ -26,6 +25,7 @@ mod get_set;
 mod names;
 mod parse;
 mod paths;
+pub mod proc_title;
 mod replace;
 mod rewrite;
 pub mod table;

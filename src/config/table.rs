@@ -168,7 +168,9 @@ impl Directive {
     pub fn value(&self, config: &Config) -> Setting {
         match self.storage {
             Storage::Field { store, .. } => store(config),
-            Storage::Kept | Storage::Off(_) => config.kept.get(self.name).cloned().unwrap_or_else(|| self.default_value()),
+            Storage::Kept | Storage::Off(_) => {
+                config.kept.get(self.name).cloned().unwrap_or_else(|| self.default_value())
+            }
             Storage::Line => Setting::Words(Vec::new()),
         }
     }

@@ -5,10 +5,10 @@
 //!
 //! Knows shards only by their messages.
 
-pub mod replication;
-pub mod persistence;
-pub mod requests;
 pub mod cluster;
+pub mod persistence;
+pub mod replication;
+pub mod requests;
 mod shutdown;
 
 use std::collections::VecDeque;
@@ -35,8 +35,8 @@ use replication::primary::io::{PrimarySide, SPOOLS};
 use replication::replica::apply::Applier;
 use replication::replica::io::ReplicaSide;
 use replication::replica::late_reads::LateReads;
-use shutdown::PendingShutdown;
 use replication::status::Stats;
+use shutdown::PendingShutdown;
 
 /// A continuation that runs after a barrier. It receives the number of the first batch after the barrier.
 type AfterBarrier = Box<dyn FnOnce(&mut Replication, &mut ShardIo, u64)>;

@@ -86,7 +86,7 @@ impl Replication {
             Control::SlotsMoved { slots, answer } => {
                 self.set_slot_map(&slots);
                 if let Some(cluster) = &mut self.cluster {
-                    cluster.announce_cores(&self.config, &slots);
+                    cluster.announce_shard_endpoints(&self.config, &slots);
                 }
                 answer.send(io, ());
             }

@@ -136,7 +136,7 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Expiry, NewStr, Policy, StrRef, ChangeKind};
+    use super::super::{ChangeKind, Expiry, NewStr, Policy, StrRef};
     use super::*;
 
     const NOW_MS: u64 = 1_000_000;

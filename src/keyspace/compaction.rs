@@ -59,12 +59,12 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Expiry, CollectionRef, NewCollection, NewStr, Policy, StrRef, ValueRef};
+    use super::super::{CollectionRef, Expiry, NewCollection, NewStr, Policy, StrRef, ValueRef};
     use super::*;
     use crate::base::memory;
     use crate::slots::SLOTS;
     use crate::types::hash::{Hash, Ttl};
-    use crate::types::list::{List, CompressDepth, Side};
+    use crate::types::list::{CompressDepth, List, Side};
     use crate::types::set::Set;
     use crate::types::zset::Zset;
     use crate::types::{Collection, Object};

@@ -6,7 +6,7 @@
 //! which nothing can be due (`next_due_ms`), and spends one comparison on such a segment (`earliest_ms`).
 
 use super::Keyspace;
-use super::changes::{Changes, EventClass, ChangeKind};
+use super::changes::{ChangeKind, Changes, EventClass};
 use super::entry::Entry;
 use super::hash::{Hasher, KeyHash};
 use super::segment::NEVER;

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use super::changes::{EventClass, ChangeKind};
+use super::changes::{ChangeKind, EventClass};
 use super::entry::Entry;
 use super::expiry::{ExpireProgress, ExpiryMode, is_due};
 use super::hash::KeyHash;

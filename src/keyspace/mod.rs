@@ -39,18 +39,19 @@ mod undo;
 mod view;
 
 pub use crate::types::value::{
-    Expiry, CollectionRef, CollectionMut, Kind, Meta, NewCollection, NewStr, StrRef, DetachedValue, Value, ValueRef, WrongType,
+    CollectionMut, CollectionRef, DetachedValue, Expiry, Kind, Meta, NewCollection, NewStr, StrRef, Value, ValueRef,
+    WrongType,
 };
 pub use borrowed::Borrowed;
-pub use changes::{Change, Changes, EventClass, ChangeKind};
+pub use changes::{Change, ChangeKind, Changes, EventClass};
 pub use compaction::Compaction;
 pub use entry::{EMBEDDED_BYTES, SHARED_BYTES, parse_canonical};
 pub use eviction::{Evicted, Policy, PolicyKind};
 pub use expiry::{ExpireProgress, ExpiryMode};
-pub use hash::{Rng, Hasher, KeyHash, first_position, slot_at};
+pub use hash::{Hasher, KeyHash, Rng, first_position, slot_at};
 pub use loading::{Duplicate, Incoming};
 pub use removals::Removals;
-pub use scan::{ScannedKey, Next, cursor_of, position_of};
+pub use scan::{Next, ScannedKey, cursor_of, position_of};
 pub use slots::MovedKeys;
 pub use snapshot::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 pub use space::{DbStats, Garbage, Keyspace, Stats};

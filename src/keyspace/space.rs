@@ -10,7 +10,7 @@ use super::claims::{Claims, Strays};
 use super::entry::Entry;
 use super::eviction::{Policy, Sampler};
 use super::expiry::ExpiryMode;
-use super::hash::{Rng, Hasher, KeyHash};
+use super::hash::{Hasher, KeyHash, Rng};
 use super::removals::Removals;
 use super::scan::Next;
 use super::snapshot::Snapshot;

@@ -16,5 +16,5 @@ pub mod tls;
 
 pub use connection::{Endpoints, allow_delay, endpoints, hung_up, is_broken, prepare_tcp, refuse};
 pub use links::{Links, Target};
-pub use listen::{OwnListener, ListenError, check_free, listen_tcp, listen_unix, overlap};
+pub use listen::{ListenError, OwnListener, check_free, listen_tcp, listen_unix, overlap};
 pub use resolver::Resolver;

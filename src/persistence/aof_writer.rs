@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::aof_threads::{AofThreads, Completion, Job, Names, Outcome, MAX_CONCURRENT_SYNCS, Sync};
+use super::aof_threads::{AofThreads, Completion, Job, MAX_CONCURRENT_SYNCS, Names, Outcome, Sync};
 use crate::config::AppendFsync;
 use crate::journal::stream::Stream;
 use crate::persistence::{Annotation, AppendOnly, Disk};
@@ -251,7 +251,14 @@ impl AofWriter {
         let now = Instant::now();
         self.submitted_at = now;
         self.is_closed = false;
-        self.in_flight.push_back(InFlightJob { ticket: self.tickets, end: self.submitted, number, syncs, is_exclusive: is_alone, began: now });
+        self.in_flight.push_back(InFlightJob {
+            ticket: self.tickets,
+            end: self.submitted,
+            number,
+            syncs,
+            is_exclusive: is_alone,
+            began: now,
+        });
     }
 
     // A new base
@@ -329,7 +336,8 @@ impl AofWriter {
             AppendFsync::Always => 1,
             AppendFsync::Everysec | AppendFsync::No => 1 + usize::from(self.is_syncing()),
         };
-        let is_full = self.in_flight.len() >= max_jobs || self.in_flight.back().is_some_and(|flight| flight.is_exclusive);
+        let is_full =
+            self.in_flight.len() >= max_jobs || self.in_flight.back().is_some_and(|flight| flight.is_exclusive);
         if is_full || self.repair != Repair::None {
             return self.repair();
         }
@@ -369,7 +377,8 @@ impl AofWriter {
         // Only a sync shows that the disk works again.
         let syncs = is_sync_due || self.failed.is_some();
         let is_asked = is_awaited || matches!(self.base_cut, BaseCut::At { .. });
-        let is_due = syncs || is_asked || pending >= FLUSH_THRESHOLD_BYTES || self.submitted_at.elapsed() >= BATCH_DELAY;
+        let is_due =
+            syncs || is_asked || pending >= FLUSH_THRESHOLD_BYTES || self.submitted_at.elapsed() >= BATCH_DELAY;
         if !is_due || (pending == 0 && (!syncs || self.is_syncing())) {
             return;
         }

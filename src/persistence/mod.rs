@@ -21,8 +21,6 @@
 //! BGSAVE (`mod.rs`, `saving.rs`), turning the append-only file on and off (`aof.rs`), and loading at start-up
 //! (`restore.rs`).
 
-#[cfg(test)]
-pub mod simulated_disk;
 pub mod annotations;
 pub mod aof_threads;
 pub mod aof_writer;
@@ -34,6 +32,8 @@ pub mod lock;
 pub mod manifest;
 pub mod schedule;
 pub mod side_files;
+#[cfg(test)]
+pub mod simulated_disk;
 pub mod snapshot_file;
 pub mod storage;
 

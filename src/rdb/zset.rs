@@ -8,7 +8,7 @@ use super::packed_write::ListpackWriter;
 use super::string::{self, Compression};
 use super::{Reason, length, take, take_array};
 use crate::types::dict::hash;
-use crate::types::numbers::{general_17, parse_f64_as_c, as_integer};
+use crate::types::numbers::{as_integer, general_17, parse_f64_as_c};
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::value::{Kind, Value};
 use crate::types::zset::compact::{self, Limits};

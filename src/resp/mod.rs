@@ -17,7 +17,7 @@ mod writer;
 pub use args::{Args, OwnedArgs, Span};
 #[cfg(test)]
 pub use attachment::PIECE_BYTES;
-pub use attachment::{Attachment, RandomDraws, POOL_BYTES, Pool};
+pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
 pub use double::DoubleText;
 #[cfg(test)]
 pub use writer::written;

@@ -13,10 +13,9 @@
 //! This is the only folder that uses glommio or io_uring. It knows nothing of commands, keys or protocols, except that
 //! output arrives as [`crate::resp::Out`].
 
-pub mod file_limit;
-pub mod time_slice;
 mod activity;
 mod descriptor;
+pub mod file_limit;
 mod io;
 pub mod limits;
 mod mailbox;
@@ -30,6 +29,7 @@ pub mod task;
 #[cfg(test)]
 pub mod testing;
 mod threads;
+pub mod time_slice;
 mod transport;
 mod worker;
 

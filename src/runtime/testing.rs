@@ -10,7 +10,7 @@ use super::reactor::{self, Core, Service};
 use super::ring::{Ring, Size, Wait};
 use super::task::Tasks;
 use super::{ExecutorId, mailbox};
-use crate::resp::{Attachment, RandomDraws, Pool, Proto};
+use crate::resp::{Attachment, Pool, Proto, RandomDraws};
 use crate::types::rng::Rng;
 
 /// Returns connected I/O for the control executor and `shards` shards. None of them ever sleeps.

@@ -5,7 +5,7 @@ use super::libs::truncate;
 use super::lua::*;
 use crate::commands::c_string;
 use crate::resp::{DoubleText, Proto, Span, Writer};
-use crate::types::numbers::{parse_i64, as_integer};
+use crate::types::numbers::{as_integer, parse_i64};
 
 pub const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
 /// The Lua stack slots needed per nesting level of a reply, including those for a checkpoint.
@@ -201,7 +201,8 @@ pub unsafe fn write_result(l: State, context: &Context) {
     let reply = &mut (*context.buffers.get()).reply;
     reply.clear();
     let max_bytes = context.settings.max_reply_bytes.min(context.vm.heap.limit());
-    let mut encoder = Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).with_limit(max_bytes) };
+    let mut encoder =
+        Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).with_limit(max_bytes) };
     if encoder.value().is_none() {
         context.settings.failed_in_call.set(false);
         encoder.out.out().clear();

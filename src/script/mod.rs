@@ -51,6 +51,6 @@ mod vm;
 
 pub use engine::{Engine, Source};
 pub use libraries::Libraries;
-pub use registry::{RegistryStats, Registry};
+pub use registry::{Registry, RegistryStats};
 pub use run::{Event, Program, Run, ScriptCall};
 pub use shebang::ScriptFlags;

@@ -450,7 +450,8 @@ impl Sentinel {
                 group.sentinels.len() + 1
             );
         }
-        for (number, group) in self.groups.values().enumerate().filter(|(_, group)| group.failover.timeline.ended_ms > 0)
+        for (number, group) in
+            self.groups.values().enumerate().filter(|(_, group)| group.failover.timeline.ended_ms > 0)
         {
             let course = &group.failover.timeline;
             let after = |at_ms: u64| at_ms.saturating_sub(course.started_ms);

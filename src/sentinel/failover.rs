@@ -10,7 +10,7 @@ use super::address::Address;
 use super::group::{Group, Settings};
 use super::info::Role;
 use super::instance::{Instance, Kind, Reconf};
-use super::link::{Pending, Owner};
+use super::link::{Owner, Pending};
 use super::planned::{ABANDONED_MS, HandOver, Request};
 use super::restart::Restart;
 use super::{Action, Level, Sentinel};
@@ -436,7 +436,8 @@ impl Sentinel {
         let course = &mut group.failover.timeline;
         course.ended_ms = now_ms;
         course.primary = primary;
-        let Timeline { epoch, silent_ms, votes, voters, started_ms, elected_ms, selected_ms, promoted_ms, .. } = *course;
+        let Timeline { epoch, silent_ms, votes, voters, started_ms, elected_ms, selected_ms, promoted_ms, .. } =
+            *course;
         info!(
             "Failover of {} to {}: the old primary was silent for {silent_ms} ms; epoch {epoch}, {votes} of {voters} votes after {} ms, \
              a replica chosen after {} ms, promoted after {} ms, the others reconfigured after {} ms",

@@ -11,9 +11,6 @@
 //!
 //! Behaviour, names and texts match the Sentinels of Redis 7.2 and Valkey 9, which can be in the same quorum.
 
-pub mod runtime_config;
-pub mod monitor;
-pub mod replies;
 pub mod address;
 mod commands;
 pub mod directives;
@@ -25,9 +22,12 @@ mod history;
 mod info;
 mod instance;
 pub mod link;
+pub mod monitor;
 mod periods;
 mod planned;
+pub mod replies;
 mod restart;
+pub mod runtime_config;
 pub mod scripts;
 mod selection;
 #[cfg(test)]
@@ -49,9 +49,9 @@ use crate::types::byte_text;
 use address::{Address, Names};
 use group::{Group, Settings};
 use instance::{Instance, Kind};
-use link::{Pending, Line, Link, LinkId, Owner};
-use replies::Change;
+use link::{Line, Link, LinkId, Owner, Pending};
 use periods::Periods;
+use replies::Change;
 use scripts::Scripts;
 
 /// An input to the state machine.

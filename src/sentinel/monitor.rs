@@ -8,7 +8,7 @@ use super::group::{Group, Settings};
 use super::hello::{CHANNEL, Hello};
 use super::info::Role;
 use super::instance::{Instance, Kind, Reconf};
-use super::link::{Pending, Line, LinkId, Owner, State};
+use super::link::{Line, LinkId, Owner, Pending, State};
 use super::planned::{ABANDONED_MS, MAX_HAND_OVER_MS};
 use super::restart::Restart;
 use super::{Action, Address, Level, Sentinel, send};
@@ -155,7 +155,9 @@ impl Sentinel {
             State::Down => false,
             State::Connecting { since_ms } => self.clock.is_due(since_ms + CONNECT_TIMEOUT_MS),
             State::Up { since_ms } if !self.clock.is_due(since_ms + self.periods.min_link_reconnect_ms) => false,
-            State::Up { .. } if line == Line::Hellos => self.clock.is_due(link.last_hello_ms + 3 * self.periods.publish_ms),
+            State::Up { .. } if line == Line::Hellos => {
+                self.clock.is_due(link.last_hello_ms + 3 * self.periods.publish_ms)
+            }
             State::Up { .. } => {
                 let timeout_ms = settings.down_after_ms / 2;
                 let owes = link.silent_since.is_some_and(|since| self.clock.is_due(since + timeout_ms));
@@ -323,7 +325,8 @@ impl Sentinel {
             self.request(instance.link, &[settings.command_name("CONFIG"), "GET", "slave-priority"], Pending::Priority);
         }
         self.infos_requested += 1;
-        if self.request(instance.link, &[settings.command_name("INFO")], Pending::Info { number: self.infos_requested }) {
+        if self.request(instance.link, &[settings.command_name("INFO")], Pending::Info { number: self.infos_requested })
+        {
             instance.info_asked_ms = Some(self.clock.now_ms);
         }
     }

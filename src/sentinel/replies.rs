@@ -6,7 +6,7 @@ use super::group::Group;
 use super::hello::{CHANNEL, Hello};
 use super::info::{Report, Role};
 use super::instance::{Instance, Kind, Reconf};
-use super::link::{Pending, Line, LinkId, Owner};
+use super::link::{Line, LinkId, Owner, Pending};
 use super::{Action, Level, Sentinel};
 use crate::resp::reply::Reply;
 use crate::types::byte_text;
@@ -364,7 +364,10 @@ impl Sentinel {
         let replica = &group.replicas[name];
         let wait_ms = group.settings.failover_timeout_ms;
         let follows = replica.report.primary.as_ref().is_some_and(|of| self.names.same(of, &group.primary.address));
-        if !follows && self.is_settled(group, replica, replica.follows_since, wait_ms) && self.point_at_primary(group, name) {
+        if !follows
+            && self.is_settled(group, replica, replica.follows_since, wait_ms)
+            && self.point_at_primary(group, name)
+        {
             self.instance_event(Level::Notice, "+fix-slave-config", group, &group.replicas[name], "");
         }
     }

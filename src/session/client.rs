@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::batch::Origin;
-use super::limits::{MAX_PENDING_REPLIES, MAX_IN_FLIGHT_BYTES};
+use super::limits::{MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES};
 use super::multi::{Multi, Running};
 use super::placement::Placement;
 use super::query_buffer::QueryBuffer;
@@ -316,7 +316,9 @@ impl Client {
     /// Applies backpressure: pauses the client if it has too many commands, or too many bytes, in flight to other
     /// shards.
     pub fn limit_replies(&mut self) {
-        if self.output.replies.len() >= MAX_PENDING_REPLIES || self.output.replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES {
+        if self.output.replies.len() >= MAX_PENDING_REPLIES
+            || self.output.replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES
+        {
             self.paused_by.add(PauseReason::REPLIES);
         }
     }

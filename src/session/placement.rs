@@ -92,7 +92,9 @@ pub fn plan<Id: Copy>(own: usize, shards: &[ShardLoad], mut candidates: Vec<Cand
     let crowd = (givers / (shards.len() - givers).max(1)).max(1) as f64;
     let mut plan = Plan { own, shards: shards.to_vec(), sources_per_target: crowd, moves: Vec::new() };
     if own >= shards.len() {
-        plan.move_candidates(&mut candidates, |plan, _| plan.others().min_by_key(|shard| plan.shards[*shard].connections));
+        plan.move_candidates(&mut candidates, |plan, _| {
+            plan.others().min_by_key(|shard| plan.shards[*shard].connections)
+        });
     } else {
         plan.follow_keys(&mut candidates);
         plan.even_out_counts(&mut candidates);
@@ -148,7 +150,11 @@ impl<Id: Copy> Plan<Id> {
     }
 
     /// Moves each candidate for which `target` returns a shard, and leaves the others in the list.
-    fn move_candidates(&mut self, candidates: &mut Vec<Candidate<Id>>, target: impl Fn(&Self, &Candidate<Id>) -> Option<usize>) {
+    fn move_candidates(
+        &mut self,
+        candidates: &mut Vec<Candidate<Id>>,
+        target: impl Fn(&Self, &Candidate<Id>) -> Option<usize>,
+    ) {
         candidates.retain(|candidate| {
             if self.moves.len() >= MAX_MOVES_PER_ROUND {
                 return true;

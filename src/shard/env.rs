@@ -29,7 +29,13 @@ pub struct Env {
 
 impl Env {
     /// Returns the environment of a primary that is not yet installed on an executor.
-    pub fn new(id: ExecutorId, slots: SlotMap, shared: Arc<Shared>, config: Arc<Config>, commands: Arc<Commands>) -> Env {
+    pub fn new(
+        id: ExecutorId,
+        slots: SlotMap,
+        shared: Arc<Shared>,
+        config: Arc<Config>,
+        commands: Arc<Commands>,
+    ) -> Env {
         let (role, loading) = (Role::Primary, Loading::No);
         Env { id, shared, config, commands, slots, role, loading, now_ms: clock::unix_ms(), core: Weak::new() }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_PENDING_REPLIES, MAX_IN_FLIGHT_BYTES, SPARE_BUFFERS};
+pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES, SPARE_BUFFERS};
 
 /// Maximum commands per connection per turn. The rest waits for the next tick, so that one pipeline cannot delay other
 /// clients.

@@ -13,15 +13,15 @@
 //! Knows the command table, the keyspace and the runtime's interface, but never another shard's data. Commands that
 //! query several shards go through [`fanout`].
 
-pub mod mesh;
-pub mod pipeline;
-pub mod rebalance;
-pub mod push;
 mod clients;
 pub mod cluster;
 mod data;
 mod env;
 pub mod limits;
+pub mod mesh;
+pub mod pipeline;
+pub mod push;
+pub mod rebalance;
 mod replication;
 mod scripts;
 mod server;
@@ -37,16 +37,16 @@ use std::sync::Arc;
 
 use slab::Slab;
 
-pub use pipeline::call::Route;
 pub use clients::in_process::{InProcess, OpenNode};
 pub use clients::listeners;
 pub use clients::pauses::{Hold, Pause};
 pub use cluster::migration;
 pub use data::{loading, snapshot};
-pub use mesh::message::{Arrival, Handover, Message, Notice};
-pub use replication::{barrier, control, orders, replay, role};
 pub use env::Env;
 pub use mesh::message::send_to_control;
+pub use mesh::message::{Arrival, Handover, Message, Notice};
+pub use pipeline::call::Route;
+pub use replication::{barrier, control, orders, replay, role};
 pub use shared::Shared;
 
 use crate::base::clock;

@@ -7,8 +7,8 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::InProcess;
-use super::rebalance::client_moves::Transit;
 use super::rebalance::add_shards::Request;
+use super::rebalance::client_moves::Transit;
 use super::rebalance::cpu_gauge::Processors;
 use super::scripts::LongScripts;
 use crate::base::clock;

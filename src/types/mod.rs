@@ -10,7 +10,6 @@
 
 pub mod bits;
 pub mod byte_text;
-pub mod rng;
 pub mod dict;
 pub mod extendible;
 pub mod float_text;
@@ -27,6 +26,7 @@ pub mod numbers;
 mod object;
 pub mod packed;
 pub mod quote;
+pub mod rng;
 mod scratch;
 pub mod set;
 pub mod stream;

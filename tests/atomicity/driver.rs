@@ -6,9 +6,9 @@
 
 use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
-use crate::common::{WAIT_TIMEOUT, Rng, Server, wait_until};
+use crate::common::{Rng, Server, WAIT_TIMEOUT, wait_until};
 use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
-use crate::workload::{Script, Slots, Expect, Then, args, database_of, script};
+use crate::workload::{Expect, Script, Slots, Then, args, database_of, script};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -98,7 +98,7 @@ fn sigterm_hands_the_slots_over() {
 }
 
 #[test]
-fn a_minority_takes_no_writes_and_elects_nobody() {
+fn a_minority_accepts_no_writes_and_elects_no_primary() {
     let cluster = Cluster::start(&[Basalt(1); 3], &[Basalt(1)], &[("cluster-node-timeout", "1000")]);
     let (alone, set) = (&cluster.nodes[2], format!("SET {} 1", cluster.key_of(2)));
     cluster.nodes[..2].iter().for_each(Node::pause);

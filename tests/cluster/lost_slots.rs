@@ -22,7 +22,7 @@ fn seize(cluster: &Cluster, winner: usize) {
 }
 
 #[test]
-fn keys_go_with_their_slot_but_not_those_written_after_its_return() {
+fn a_lost_slots_keys_are_removed_but_not_those_written_after_its_return() {
     let cluster = Cluster::start(&[Kind::Basalt(2), Kind::Basalt(1)], &[Kind::Basalt(1)], &[]);
     let (mut conn, mut tracker) = (cluster.nodes[0].conn(), cluster.nodes[0].conn());
     let wait_for_keys = |keys: usize| {

@@ -282,7 +282,7 @@ fn a_replica_that_missed_the_end_of_an_import_keeps_keys_that_were_moved_by_hand
 }
 
 #[test]
-fn what_redis_and_valkey_log_of_their_migrations_is_understood() {
+fn migration_records_of_redis_and_valkey_are_understood() {
     let mut node = crate::support::start_node(BASALT, &[("appendonly", "yes")]);
     let dir = node.server().dir().to_owned();
     node.stop();
@@ -333,7 +333,7 @@ fn a_grant_without_an_answer_holds_writes_until_the_source_outranks_the_target()
 }
 
 #[test]
-fn writes_behind_the_snapshot_begin_in_database_0() {
+fn writes_after_the_snapshot_begin_in_database_0() {
     let cluster = Cluster::start(&[BASALT, BASALT], &[], &[("cluster-databases", "2")]);
     let (mut source, id) = (cluster.nodes[1].conn(), &cluster.ids[0]);
     source.ok(&format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {id} NAME {id} SLOTSRANGE {SLOTS}"));

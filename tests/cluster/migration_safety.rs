@@ -7,7 +7,8 @@ use crate::migration::{await_failure, await_state, begin, begin_and_hold, restar
 use crate::support::{Cluster, key_in};
 
 /// Timeouts long enough that no grant or pause expires during a test.
-const PATIENT: [(&str, &str); 2] = [("cluster-node-timeout", "600000"), ("cluster-manual-failover-timeout", "600000")];
+const LONG_TIMEOUTS: [(&str, &str); 2] =
+    [("cluster-node-timeout", "600000"), ("cluster-manual-failover-timeout", "600000")];
 
 /// Runs a migration from the first node to the second up to the grant, which the target does not act on yet.
 fn begin_and_grant(cluster: &Cluster) {
@@ -19,7 +20,7 @@ fn begin_and_grant(cluster: &Cluster) {
 #[test]
 fn a_manual_failover_of_either_side_waits_for_the_hand_over() {
     for side in [0, 1] {
-        let cluster = Cluster::start(&[Basalt(1); 2], &[Basalt(1); 2], &PATIENT);
+        let cluster = Cluster::start(&[Basalt(1); 2], &[Basalt(1); 2], &LONG_TIMEOUTS);
         let (replica, target) = (&cluster.nodes[2 + side], &cluster.nodes[1]);
         cluster.nodes[0].conn().ok("SET b 1");
         begin_and_grant(&cluster);
@@ -43,7 +44,7 @@ fn a_manual_failover_of_either_side_waits_for_the_hand_over() {
 
 #[test]
 fn a_manual_failover_aborts_a_migration_before_its_hand_over() {
-    let cluster = Cluster::start(&[Basalt(1); 2], &[Basalt(1)], &PATIENT);
+    let cluster = Cluster::start(&[Basalt(1); 2], &[Basalt(1)], &LONG_TIMEOUTS);
     cluster.nodes[0].conn().ok("SET b 1");
     begin_and_hold(&cluster);
     cluster.nodes[2].conn().ok("CLUSTER FAILOVER");
@@ -55,7 +56,7 @@ fn a_manual_failover_aborts_a_migration_before_its_hand_over() {
 #[test]
 fn the_target_has_the_keys_on_disk_before_it_asks_for_the_slots() {
     const VALUE_BYTES: i64 = 100_000;
-    let directives = [PATIENT[0], PATIENT[1], ("appendonly", "yes"), ("appendfsync", "no")];
+    let directives = [LONG_TIMEOUTS[0], LONG_TIMEOUTS[1], ("appendonly", "yes"), ("appendfsync", "no")];
     let mut cluster = Cluster::start(&[Basalt(1); 2], &[], &directives);
     cluster.nodes[0].conn().ok(&format!("SETRANGE b {VALUE_BYTES} x"));
     begin_and_grant(&cluster);

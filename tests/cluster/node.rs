@@ -20,7 +20,7 @@ fn shards_that_are_added_know_the_cluster() {
 }
 
 #[test]
-fn a_start_that_cannot_work_says_why() {
+fn a_failed_start_reports_the_reason() {
     let node = start_node(Basalt(1), &[]);
     let (taken, damaged) = (node.server().dir().join("nodes.conf"), node.server().dir().join("damaged.conf"));
     fs::write(&damaged, "no node\n").expect("a file");

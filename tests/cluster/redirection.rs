@@ -153,7 +153,7 @@ fn rules_that_are_newer_than_redis_7_0() {
 }
 
 #[test]
-fn whoever_waits_for_a_slot_that_goes_is_redirected() {
+fn clients_waiting_on_a_lost_slot_are_redirected() {
     let (node, _dir) = start_primary(Kind::Basalt(SHARDS), &[]);
     let mut admin = node.conn();
     let sent = |words: &[&str]| {
@@ -206,7 +206,7 @@ fn a_running_script_and_a_write_that_waits_for_it_are_checked_again() {
 }
 
 #[test]
-fn a_redirection_names_the_core_and_the_address_for_clients() {
+fn a_redirection_names_the_shard_endpoint_and_the_client_address() {
     let directives = [("core-endpoints", "yes"), ("cluster-announce-client-ipv4", "192.0.2.1")];
     let cluster = Cluster::start(&[Kind::Basalt(1), Kind::Basalt(2)], &[], &directives);
     let expected = format!("MOVED 15495 192.0.2.1:{}", cluster.nodes[1].port + 2);

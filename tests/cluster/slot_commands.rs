@@ -21,7 +21,7 @@ fn scan(router: &mut Router, mut cursor: String, options: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_scan_passes_every_node_and_core() {
+fn a_scan_covers_every_node_and_shard() {
     let cluster = Cluster::start(&[Kind::Basalt(3), Kind::Basalt(3)], &[], &[]);
     let mut router = Router::new(cluster.nodes[0].port);
     let mut keys: Vec<_> = (0..100).flat_map(|n| [format!("k{n}"), format!("{{a}}{n}")]).collect();
@@ -46,7 +46,7 @@ fn a_scan_passes_every_node_and_core() {
 }
 
 #[test]
-fn slots_are_measured_over_all_cores() {
+fn slot_stats_cover_all_shards() {
     let cluster = Cluster::start(&[Kind::Basalt(3)], &[Kind::Basalt(2)], &[]);
     let node = &cluster.nodes[0];
     let stats = |query: &str, metric: &str| -> Vec<(i64, i64)> {

@@ -1,7 +1,7 @@
 //! Pub/Sub with subscribers and publishers on every shard, compared with redis-server where the bytes should match.
 
 use crate::common::conn::{Conn, Reply, encode, encode_into, escape};
-use crate::common::{Flavour, WAIT_TIMEOUT, Rng, Server, info_number, line_field, on_path, seed, wait_until};
+use crate::common::{Flavour, Rng, Server, WAIT_TIMEOUT, info_number, line_field, on_path, seed, wait_until};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::{Duration, Instant};

@@ -45,7 +45,9 @@ impl Sentinels {
     /// Waits until all of them name this node as the primary.
     #[track_caller]
     pub fn wait_for_primary(&self, node: &Node) {
-        wait_up_to(FAILOVER_TIMEOUT, "the Sentinels agree", || self.0.iter().all(|sentinel| primary_port(sentinel) == node.port));
+        wait_up_to(FAILOVER_TIMEOUT, "the Sentinels agree", || {
+            self.0.iter().all(|sentinel| primary_port(sentinel) == node.port)
+        });
     }
 
     #[track_caller]

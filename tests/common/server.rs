@@ -1,6 +1,6 @@
 //! Starts, monitors and stops a server process.
 
-use super::{Conn, WAIT_TIMEOUT, Reply, conn, proc};
+use super::{Conn, Reply, WAIT_TIMEOUT, conn, proc};
 use std::collections::HashMap;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ffi::OsString;

@@ -246,7 +246,13 @@ impl Pair {
         ))
     }
 
-    fn accept_known_difference(&mut self, known: &[KnownDifference], args: &[Vec<u8>], redis: &Reply, basalt: &Reply) -> bool {
+    fn accept_known_difference(
+        &mut self,
+        known: &[KnownDifference],
+        args: &[Vec<u8>],
+        redis: &Reply,
+        basalt: &Reply,
+    ) -> bool {
         let Some(known) = known.iter().find(|known| (known.matches)(args, redis, basalt)) else { return false };
         *self.known_differences.entry(known.reason).or_default() += 1;
         true

@@ -2,11 +2,11 @@
 
 use basalt::acl::limits as acl;
 use basalt::config::table;
+use basalt::control::replication::replica::{apply, load};
 use basalt::journal::log;
 use basalt::keyspace::BACKLOG_BYTES;
 use basalt::observe::hotkeys;
 use basalt::persistence::aof_writer;
-use basalt::control::replication::replica::{apply, load};
 use basalt::resp::parser;
 use basalt::runtime::limits as runtime;
 use basalt::shard::limits as shard;

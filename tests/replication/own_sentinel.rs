@@ -1,6 +1,6 @@
 //! Basalt as a Sentinel, alone and in a quorum with Redis Sentinels, over nodes of both kinds.
 
-use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS, field, primary_port, number};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS, field, number, primary_port};
 use crate::common::server::TempDir;
 use crate::common::{Conn, Kind, Launch, Node, Reply, Sentinels, Server, wait_until, wait_up_to};
 use crate::support::{in_parallel, wait_link_up};
@@ -192,7 +192,9 @@ fn a_planned_failover_loses_nothing() {
                     && ["slave0", "slave1"].iter().all(|name| info.text(name).contains("state=online"))
             });
             sentinels.fail_over();
-            wait_up_to(FAILOVER_TIMEOUT, "all name another primary", || sentinels.0.iter().all(|sentinel| primary_port(sentinel) != old));
+            wait_up_to(FAILOVER_TIMEOUT, "all name another primary", || {
+                sentinels.0.iter().all(|sentinel| primary_port(sentinel) != old)
+            });
             let new = primary_port(&sentinels.0[0]);
             let change = format!("group 127.0.0.1 {old} 127.0.0.1 {new}");
             assert_eq!(subscriber.read().expect("a message").items()[2].text(), change);
@@ -230,7 +232,9 @@ fn a_planned_failover_that_cannot_finish_is_cancelled() {
         nodes[1].pause();
         nodes[0].conn().ok("SET before 1");
         sentinel.fail_over();
-        wait_up_to(FAILOVER_TIMEOUT, "it is called off", || sentinel.0[0].log().contains("-failover-abort-slave-timeout"));
+        wait_up_to(FAILOVER_TIMEOUT, "it is called off", || {
+            sentinel.0[0].log().contains("-failover-abort-slave-timeout")
+        });
         nodes[0].conn().ok("SET after 1");
         nodes[1].resume();
         wait_until("the replica still follows", || nodes[1].conn().cmd("EXISTS before after").int() == 2);

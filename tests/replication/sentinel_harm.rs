@@ -1,7 +1,7 @@
 //! A Sentinel under hostile input: from clients, in hello messages, and from servers that are not real nodes.
 
 use crate::common::conn::is_gone;
-use crate::common::sentinels::{FAILOVER_TIMEOUT, field, primary_port, number};
+use crate::common::sentinels::{FAILOVER_TIMEOUT, field, number, primary_port};
 use crate::common::server::TempDir;
 use crate::common::{Kind, Node, wait_until, wait_up_to};
 use std::fs;

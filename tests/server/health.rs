@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use crate::common::server::basalt_binary;
-use crate::common::{Kind, Launch, Node, WAIT_TIMEOUT, Server, free_port, wait_until};
+use crate::common::{Kind, Launch, Node, Server, WAIT_TIMEOUT, free_port, wait_until};
 
 /// Runs `--healthcheck`. Returns the reason if it fails.
 pub fn check(port: u16, words: &str) -> Result<(), String> {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::Client;
 use super::sample::Sampler;
-use super::sample::frame::{Stat, Frame, Panel, Point, Row, Topic};
+use super::sample::frame::{Frame, Panel, Point, Row, Stat, Topic};
 
 /// The page's Content-Security-Policy.
 pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \

@@ -71,7 +71,8 @@ impl Request {
             let found = parsed.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
             found.map(|header| String::from_utf8_lossy(header.value))
         };
-        let credentials = header("authorization").map(|value| parse_basic_auth(&value).ok_or(Response::bare(UNAUTHORIZED)));
+        let credentials =
+            header("authorization").map(|value| parse_basic_auth(&value).ok_or(Response::bare(UNAUTHORIZED)));
         Ok(Request {
             method: parsed.method.unwrap_or_default().to_owned(),
             path: parsed.path.and_then(|target| target.split('?').next()).unwrap_or_default().to_owned(),

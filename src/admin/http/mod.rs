@@ -25,7 +25,7 @@ use crate::config::{Config, TlsAuthClients};
 use crate::net::{self, tls};
 use crate::resp::reply::Reply;
 use crate::shard::{InProcess, OpenNode};
-use connections::{Connections, MAX_CONNECTIONS, Slot, DeadlineSocket};
+use connections::{Connections, DeadlineSocket, MAX_CONNECTIONS, Slot};
 use message::{Credentials, METHOD_NOT_ALLOWED, NOT_FOUND, OK, Request, Response, UNAUTHORIZED, UNAVAILABLE};
 
 /// The file descriptors that all connections can use. Each connection has a socket and a socket pair.

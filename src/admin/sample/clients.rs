@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::frame::{Panel, Row, bytes, count, printable};
-use super::{Client, Failure, Fields, MAX_ROWS, InfoSnapshot, query, bulk};
+use super::{Client, Failure, Fields, InfoSnapshot, MAX_ROWS, bulk, query};
 
 /// Above this number, clients are counted but not listed. A shard describes all its connections without yielding, and
 /// the list must fit in one reply.
@@ -22,7 +22,9 @@ impl Clients {
         let [connected, subscribed] = ["connected_clients", "pubsub_clients"].map(|name| now.number(name));
         if connected > MAX_LISTED_CLIENTS {
             let memory = bytes(now.number("mem_clients_normal"));
-            return Ok(Panel::with_note(format!("{connected} are too many to list; {subscribed} subscribed, {memory}")));
+            return Ok(Panel::with_note(format!(
+                "{connected} are too many to list; {subscribed} subscribed, {memory}"
+            )));
         }
         let list = query(client, &["CLIENT", "LIST"])?;
         let list = String::from_utf8_lossy(bulk(&list));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::frame::{Panel, Row, age, percent, printable, share};
-use super::{Client, Failure, MAX_ROWS, InfoSnapshot, Reply, query, bulk, entry, items, number, pairs};
+use super::{Client, Failure, InfoSnapshot, MAX_ROWS, Reply, bulk, entry, items, number, pairs, query};
 use crate::slots::slot_of;
 
 /// The number of samples between one-second HOTKEYS runs. Each command costs slightly more during a run.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Client, Failure, query, entry, number, pairs};
+use super::{Client, Failure, entry, number, pairs, query};
 
 const QUANTILES: [f64; 3] = [0.5, 0.99, 0.999];
 /// The sampler's own commands. They are excluded because they would dominate tail latency on a quiet node.
@@ -32,7 +32,9 @@ impl Latency {
         let before = self.before.take();
         let commands = query(client, &["LATENCY", "HISTOGRAM"])?;
         let now = self.before.insert(Buckets::new());
-        for (_, command) in pairs(&commands).filter(|(name, _)| !EXCLUDED_COMMANDS.contains(&name.text().unwrap_or_default())) {
+        for (_, command) in
+            pairs(&commands).filter(|(name, _)| !EXCLUDED_COMMANDS.contains(&name.text().unwrap_or_default()))
+        {
             let mut below = 0.0;
             for (edge, cumulative) in pairs(entry(command, "histogram_usec")) {
                 *now.entry(number(edge) as u64).or_default() += number(cumulative) - below;

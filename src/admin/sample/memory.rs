@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::frame::{Panel, Row, bytes, count};
-use super::{Client, Failure, InfoSnapshot, Reply, query, bulk, items};
+use super::{Client, Failure, InfoSnapshot, Reply, bulk, items, query};
 
 const TYPES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
 const PAGE_KEYS: &str = "200";

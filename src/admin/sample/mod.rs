@@ -62,7 +62,8 @@ impl Sampler {
             Some(age) if age > self.interval() * MAX_MISSED_SAMPLES => *self = Sampler::default(),
             Some(_) | None => {}
         }
-        let info = query(client, &["INFO", "server", "clients", "memory", "stats", "replication", "keyspace", "shards"]);
+        let info =
+            query(client, &["INFO", "server", "clients", "memory", "stats", "replication", "keyspace", "shards"]);
         match split_failure(info)? {
             Ok(info) => self.update(client, InfoSnapshot::of(&Info::of(info)?))?,
             Err(reason) => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::frame::{Stat, Panel, Row, age, bytes, count, microseconds, percent, printable, share};
+use super::frame::{Panel, Row, Stat, age, bytes, count, microseconds, percent, printable, share};
 use super::{Fields, Info};
 
 /// The CPU utilization above which a shard is highlighted.
@@ -136,7 +136,8 @@ pub fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
         let rate = |name| now.per_second(before?, shard.number(name) - before?.line("shard", index)?.number(name));
         let load = rate("cpu_usec").map(|used| share(used, 1e6));
         let (clients, keys) = (count(shard.number("connections")), count(shard.number("keys")));
-        let cells = [index.to_string(), clients, keys, format_or_dash(rate("commands"), count), format_or_dash(load, percent)];
+        let cells =
+            [index.to_string(), clients, keys, format_or_dash(rate("commands"), count), format_or_dash(load, percent)];
         Row { bar: load.or(Some(0.0)), is_alarming: load > Some(BUSY_SHARE), ..Row::new(cells) }
     };
     Panel { note: "one thread each".into(), rows: now.shards().enumerate().map(row).collect() }
@@ -156,7 +157,10 @@ pub fn replication(now: &InfoSnapshot) -> Panel {
         let last_io = format_or_dash(is_up.then(|| now.number("master_last_io_seconds_ago")), age);
         let cells = [address(now.text("master_host"), now.text("master_port")), state.into(), String::new(), last_io];
         rows.push(Row { is_alarming: !is_up, ..Row::new(cells) });
-        unapplied = format_or_dash(is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")), bytes);
+        unapplied = format_or_dash(
+            is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")),
+            bytes,
+        );
     }
     let depth = rows.len();
     rows.push(Row { depth, ..Row::new(["this node".into(), printable(now.role()), unapplied, String::new()]) });
@@ -164,8 +168,12 @@ pub fn replication(now: &InfoSnapshot) -> Panel {
         let (is_online, silent) = (replica.text("state") == "online", replica.number("lag"));
         let lag_bytes = is_online.then(|| (now.number("master_repl_offset") - replica.number("offset")).max(0.0));
         let state = if is_online { "online" } else { "syncing" };
-        let cells =
-            [address(replica.text("ip"), replica.text("port")), state.into(), format_or_dash(lag_bytes, bytes), age(silent)];
+        let cells = [
+            address(replica.text("ip"), replica.text("port")),
+            state.into(),
+            format_or_dash(lag_bytes, bytes),
+            age(silent),
+        ];
         Row { depth: depth + 1, is_alarming: !is_online || silent > SILENT_SECONDS, ..Row::new(cells) }
     }));
     Panel { note: if rows.len() == 1 { "no replicas" } else { "as this node sees it" }.into(), rows }

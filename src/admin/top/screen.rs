@@ -1,6 +1,6 @@
 //! Lays a frame out as lines of text. Every character is one column wide.
 
-use crate::admin::sample::frame::{Stat, Frame, Panel, Row, Topic, count, microseconds, share};
+use crate::admin::sample::frame::{Frame, Panel, Row, Stat, Topic, count, microseconds, share};
 
 const GAP: usize = 3;
 /// The minimum width per panel for a side-by-side layout.

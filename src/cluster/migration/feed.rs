@@ -45,7 +45,7 @@ const FUTILE_REPAIRS: u32 = 4;
 type Key = Box<[u8]>;
 
 /// The keys that a shard is asked to read for the next part.
-pub enum Wanted {
+pub enum PartRequest {
     /// The keys from position `from` up to the end of `last_slot` at most.
     Range {
         from: u64,
@@ -57,11 +57,11 @@ pub enum Wanted {
     },
 }
 
-impl Wanted {
+impl PartRequest {
     pub fn slot(&self) -> u16 {
         match self {
-            Wanted::Range { from, .. } => slot_at(*from),
-            Wanted::Stale { slot, .. } => *slot,
+            PartRequest::Range { from, .. } => slot_at(*from),
+            PartRequest::Stale { slot, .. } => *slot,
         }
     }
 }
@@ -98,10 +98,10 @@ impl Contents {
 
 impl Part {
     /// Reads a part. The keyspace must own the requested slot, and none of its keys may be checked out for writing.
-    pub fn read(keyspace: &Keyspace, wanted: Wanted, number: u64) -> Part {
+    pub fn read(keyspace: &Keyspace, wanted: PartRequest, number: u64) -> Part {
         let mut contents = Contents::default();
         let covered = match wanted {
-            Wanted::Range { from, last_slot } => {
+            PartRequest::Range { from, last_slot } => {
                 let mut previous = from;
                 Covered::Through(keyspace.export_range(from, last_slot, |position, db, key, value, expire_at_ms| {
                     let slot = slot_at(position);
@@ -116,7 +116,7 @@ impl Part {
                     ControlFlow::Continue(())
                 }))
             }
-            Wanted::Stale { mut keys, .. } => {
+            PartRequest::Stale { mut keys, .. } => {
                 keys.retain(|key| {
                     let fits = contents.weight() < MAX_PART_BYTES;
                     if fits {
@@ -199,7 +199,7 @@ impl Feed {
     }
 
     /// Emits a SELECT before the next command. Targets differ in which database is selected after SNAPSHOT-EOF.
-    pub fn select_anew(&mut self) {
+    pub fn force_select(&mut self) {
         self.selected = None;
     }
 
@@ -228,7 +228,7 @@ impl Feed {
 
     /// Appends everything that is ready to `out`. Returns the next part to request, or the reason why the migration
     /// fails.
-    pub fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<Wanted>, &'static str> {
+    pub fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<PartRequest>, &'static str> {
         loop {
             match &mut self.reading {
                 Reading::Asked => return Ok(None),
@@ -257,13 +257,13 @@ impl Feed {
         Ok(wanted.inspect(|_| self.reading = Reading::Asked))
     }
 
-    fn next_range(&self) -> Option<Wanted> {
+    fn next_range(&self) -> Option<PartRequest> {
         let from = self.cursor?;
         let last_slot = (slot_at(from)..SLOTS).take_while(|slot| self.slots.contains(*slot)).last()?;
-        Some(Wanted::Range { from, last_slot })
+        Some(PartRequest::Range { from, last_slot })
     }
 
-    fn next_repair(&mut self) -> Option<Wanted> {
+    fn next_repair(&mut self) -> Option<PartRequest> {
         let Some(slot) = self.stale.first().map(|(slot, _)| *slot).filter(|slot| self.has_passed(*slot)) else {
             (self.fewest_stale, self.futile_repairs) = (usize::MAX, 0);
             return None;
@@ -279,7 +279,7 @@ impl Feed {
             self.futile_repairs
         );
         let keys = self.stale.iter().take_while(|(of, _)| *of == slot).take(REPAIR_KEYS);
-        Some(Wanted::Stale { slot, keys: keys.map(|(_, key)| key.clone()).collect() })
+        Some(PartRequest::Stale { slot, keys: keys.map(|(_, key)| key.clone()).collect() })
     }
 
     fn emit_part(&mut self, out: &mut Vec<u8>) {

@@ -75,7 +75,7 @@ pub enum Phase {
 
 /// The SYNCSLOTS subcommands sent on an established link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum Subcommand {
     Ack,
     Capa,
     SnapshotEof,
@@ -85,22 +85,22 @@ pub enum Word {
     FailoverGranted,
 }
 
-impl Word {
-    pub fn parse(text: &[u8]) -> Option<Word> {
-        use Word::*;
+impl Subcommand {
+    pub fn parse(text: &[u8]) -> Option<Subcommand> {
+        use Subcommand::*;
         let all = [Ack, Capa, SnapshotEof, RequestPause, Paused, RequestFailover, FailoverGranted];
         all.into_iter().find(|word| text.eq_ignore_ascii_case(word.name().as_bytes()))
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Word::Ack => "ACK",
-            Word::Capa => "CAPA",
-            Word::SnapshotEof => "SNAPSHOT-EOF",
-            Word::RequestPause => "REQUEST-PAUSE",
-            Word::Paused => "PAUSED",
-            Word::RequestFailover => "REQUEST-FAILOVER",
-            Word::FailoverGranted => "FAILOVER-GRANTED",
+            Subcommand::Ack => "ACK",
+            Subcommand::Capa => "CAPA",
+            Subcommand::SnapshotEof => "SNAPSHOT-EOF",
+            Subcommand::RequestPause => "REQUEST-PAUSE",
+            Subcommand::Paused => "PAUSED",
+            Subcommand::RequestFailover => "REQUEST-FAILOVER",
+            Subcommand::FailoverGranted => "FAILOVER-GRANTED",
         }
     }
 
@@ -113,7 +113,7 @@ pub enum Input<'a> {
     /// ESTABLISH was accepted, by the peer or by this node.
     Established,
     /// A subcommand from the peer, or `None` if it is unknown. All commands before it have run.
-    Heard(Option<Word>),
+    Received(Option<Subcommand>),
     LinkLost,
     /// The work that the phase waits for is done.
     Done,
@@ -132,7 +132,7 @@ pub enum Input<'a> {
 /// A one-time action for the driver. Lasting state, such as the write pause, follows from the phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    Say(Word),
+    Send(Subcommand),
     /// Answer ESTABLISH.
     Accept,
     /// Remove the keys of the job's slots that this node does not own, then report [`Input::Done`].
@@ -181,7 +181,7 @@ pub struct Job {
     pub timeouts: Timeouts,
     pub steps: VecDeque<Step>,
     /// When data last arrived from the peer.
-    pub heard_ms: u64,
+    pub last_received_ms: u64,
     pub(super) message: String,
     pub(super) created_ms: u64,
     /// When the phase began.
@@ -213,7 +213,7 @@ impl Job {
             target,
             timeouts,
             steps: VecDeque::new(),
-            heard_ms: now_ms,
+            last_received_ms: now_ms,
             message: String::new(),
             created_ms: now_ms,
             updated_ms: now_ms,
@@ -276,8 +276,8 @@ impl Job {
         let before = std::mem::discriminant(&self.phase);
         match input {
             Input::Established => self.establish(),
-            Input::Heard(Some(word)) => self.hear(word, now_ms),
-            Input::Heard(None) => self.fail("Unknown SYNCSLOTS subcommand used"),
+            Input::Received(Some(word)) => self.on_subcommand(word, now_ms),
+            Input::Received(None) => self.fail("Unknown SYNCSLOTS subcommand used"),
             Input::LinkLost => {
                 let other = self.peer_role();
                 self.fail(&format!("Connection lost to {other}. Check CLUSTER GETSLOTMIGRATIONS on the {other} node for more information."));
@@ -307,7 +307,7 @@ impl Job {
 
     fn establish(&mut self) {
         match self.phase {
-            Phase::Establishing => self.enter(Phase::Snapshotting, Step::Say(Word::Ack)),
+            Phase::Establishing => self.enter(Phase::Snapshotting, Step::Send(Subcommand::Ack)),
             Phase::Inviting => self.enter(Phase::Preparing, Step::Purge),
             _ => {}
         }
@@ -325,22 +325,22 @@ impl Job {
         }
     }
 
-    fn hear(&mut self, word: Word, now_ms: u64) {
+    fn on_subcommand(&mut self, word: Subcommand, now_ms: u64) {
         match (self.phase, word) {
-            (Phase::AwaitingAck, Word::Ack) => self.phase = Phase::Receiving,
-            (_, Word::Ack | Word::Capa) => {}
-            (Phase::Receiving, Word::SnapshotEof) => {
+            (Phase::AwaitingAck, Subcommand::Ack) => self.phase = Phase::Receiving,
+            (_, Subcommand::Ack | Subcommand::Capa) => {}
+            (Phase::Receiving, Subcommand::SnapshotEof) => {
                 self.enter(Phase::ReplicatingSnapshot, Step::Replicate { timeout_ms: None });
             }
-            (Phase::Streaming, Word::RequestPause) => self.phase = Phase::WaitingToPause,
-            (Phase::AwaitingPause, Word::Paused) => {
+            (Phase::Streaming, Subcommand::RequestPause) => self.phase = Phase::WaitingToPause,
+            (Phase::AwaitingPause, Subcommand::Paused) => {
                 self.enter(Phase::ReplicatingRest, Step::Replicate { timeout_ms: Some(FINAL_REPLICATION_MS) });
             }
-            (Phase::Paused, Word::RequestFailover) => {
+            (Phase::Paused, Subcommand::RequestFailover) => {
                 let patience_ms = self.timeouts.grant_ms().saturating_add(self.timeouts.node_ms.saturating_mul(3) / 2);
-                self.enter(Phase::Granted { patience_ms }, Step::Say(Word::FailoverGranted));
+                self.enter(Phase::Granted { patience_ms }, Step::Send(Subcommand::FailoverGranted));
             }
-            (Phase::AwaitingGrant, Word::FailoverGranted) => {
+            (Phase::AwaitingGrant, Subcommand::FailoverGranted) => {
                 if now_ms.saturating_sub(self.updated_ms) > self.timeouts.grant_ms() {
                     return self.fail("The failover was granted too late");
                 }
@@ -352,15 +352,15 @@ impl Job {
 
     fn advance(&mut self, now_ms: u64) {
         match self.phase {
-            Phase::Snapshotting => self.enter(Phase::Streaming, Step::Say(Word::SnapshotEof)),
+            Phase::Snapshotting => self.enter(Phase::Streaming, Step::Send(Subcommand::SnapshotEof)),
             Phase::WaitingToPause => (self.phase, self.paused_ms) = (Phase::Pausing, Some(now_ms)),
-            Phase::Pausing => self.enter(Phase::Paused, Step::Say(Word::Paused)),
+            Phase::Pausing => self.enter(Phase::Paused, Step::Send(Subcommand::Paused)),
             Phase::Reclaiming => {
                 self.end(End::Failed, "Unpaused before migration completed: the target did not claim the slots")
             }
             Phase::Preparing => self.enter(Phase::AwaitingAck, Step::Accept),
-            Phase::ReplicatingSnapshot => self.enter(Phase::AwaitingPause, Step::Say(Word::RequestPause)),
-            Phase::ReplicatingRest => self.enter(Phase::AwaitingGrant, Step::Say(Word::RequestFailover)),
+            Phase::ReplicatingSnapshot => self.enter(Phase::AwaitingPause, Step::Send(Subcommand::RequestPause)),
+            Phase::ReplicatingRest => self.enter(Phase::AwaitingGrant, Step::Send(Subcommand::RequestFailover)),
             // A successful claim would already have ended the job.
             Phase::Claiming => self.end(End::Failed, "The slots could not be claimed"),
             Phase::CleaningUp(end) => self.phase = Phase::Ended(end),
@@ -401,7 +401,7 @@ impl Job {
                 self.enter(Phase::Reclaiming, Step::Claim);
             }
             Phase::Granted { patience_ms } => *patience_ms = patience_ms.saturating_sub(passed_ms),
-            _ if since(self.heard_ms) > self.timeouts.silence_ms => {
+            _ if since(self.last_received_ms) > self.timeouts.silence_ms => {
                 self.fail("Timed out after too long with no interaction")
             }
             Phase::ReplicatingSnapshot | Phase::ReplicatingRest
@@ -418,7 +418,7 @@ impl Job {
                 if self.needs_link() && since(self.acknowledged_ms) >= ACK_INTERVAL_MS.min(self.timeouts.silence_ms / 3)
                 {
                     self.acknowledged_ms = now_ms;
-                    self.steps.push_back(Step::Say(Word::Ack));
+                    self.steps.push_back(Step::Send(Subcommand::Ack));
                 }
             }
         }

@@ -47,7 +47,7 @@ pub mod requests;
 pub mod status;
 mod values;
 
-pub use feed::{Feed, Part, Wanted};
+pub use feed::{Feed, Part, PartRequest};
 pub use inherited::{Inherited, Note, is_note};
 pub use intake::Intake;
-pub use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Step, Timeouts, Word};
+pub use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Step, Subcommand, Timeouts};

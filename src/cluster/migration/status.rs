@@ -42,7 +42,7 @@ pub fn write_migration(out: &mut Writer<'_>, job: &Job, unsent_bytes: usize) {
     text(out, "source_node", &job.source);
     number(out, "create_time", job.created_ms as i64 / 1000);
     number(out, "last_update_time", job.updated_ms as i64 / 1000);
-    number(out, "last_ack_time", job.heard_ms as i64 / 1000);
+    number(out, "last_ack_time", job.last_received_ms as i64 / 1000);
     text(out, "state", state_names(job.phase()).0);
     text(out, "message", &job.message);
     // Basalt does not fork.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::world::World;
-use crate::cluster::migration::{Direction, Input, Job, Phase, Step, Timeouts, Word};
+use crate::cluster::migration::{Direction, Input, Job, Phase, Step, Subcommand, Timeouts};
 use crate::cluster::{Event, ReplicationState};
 use crate::slots::{SlotSet, Topology};
 
@@ -53,7 +53,7 @@ pub struct Write {
 enum Message {
     Establish,
     Accepted,
-    Word(Word),
+    Word(Subcommand),
     Keys(BTreeSet<u64>),
     Closed,
 }
@@ -115,7 +115,7 @@ impl Deployment {
     // Operator actions and faults
 
     pub fn migrate(&mut self) {
-        self.world.tell(0, Event::Exporting(&moved_slots()));
+        self.world.send_event(0, Event::Exporting(&moved_slots()));
         self.begin_job(0, 1, Direction::Export);
         self.send(0, Message::Establish);
     }
@@ -123,7 +123,7 @@ impl Deployment {
     /// Sends SIGTERM. The host stays down after it exits.
     pub fn stop(&mut self, host: usize) {
         self.nodes[host].is_stopping = self.is_running(host);
-        self.world.tell(host, Event::Leave);
+        self.world.send_event(host, Event::Leave);
     }
 
     /// Simulates a power loss or, without `keeps_data`, the death of a node that saves only `nodes.conf`.
@@ -142,7 +142,7 @@ impl Deployment {
         self.world.hosts[host].offset = self.nodes[host].log.len() as u64;
         self.world.start(host);
         let with_keys: SlotSet = (0..SLOTS).filter(|slot| !self.keys(host, *slot).is_empty()).collect();
-        self.world.tell(host, Event::Loaded(&with_keys));
+        self.world.send_event(host, Event::Loaded(&with_keys));
     }
 
     /// Makes a replica flush its data for a full sync.
@@ -398,7 +398,7 @@ impl Deployment {
         };
         self.world.hosts[host].offset = offset;
         if node.reported.replace(state) != Some(state) {
-            self.world.tell(host, Event::Replication(state));
+            self.world.send_event(host, Event::Replication(state));
         }
     }
 
@@ -487,7 +487,7 @@ impl Deployment {
             }
             _ if self.nodes[host].side.as_ref().is_none_or(|side| !side.job.needs_link()) => {}
             Message::Accepted => self.handle(host, Input::Established),
-            Message::Word(word) => self.handle(host, Input::Heard(Some(word))),
+            Message::Word(word) => self.handle(host, Input::Received(Some(word))),
             Message::Keys(keys) => {
                 let present = self.keys(host, MOVED_SLOT);
                 keys.difference(&present).for_each(|key| self.append(host, MOVED_SLOT, Change::Key(*key)));
@@ -500,9 +500,9 @@ impl Deployment {
     fn take_step(&mut self, host: usize, step: Step) {
         let (phase, now_ms) = (self.side(host).job.phase(), self.world.now_ms);
         match step {
-            Step::Say(word) => return self.send(host, Message::Word(word)),
+            Step::Send(word) => return self.send(host, Message::Word(word)),
             Step::Accept => return self.send(host, Message::Accepted),
-            Step::Claim => self.world.tell(host, Event::ClaimSlots(&moved_slots())),
+            Step::Claim => self.world.send_event(host, Event::ClaimSlots(&moved_slots())),
             Step::Purge | Step::Replicate { .. } => {}
         }
         let patience_ms = if let Step::Replicate { timeout_ms } = step { timeout_ms } else { None };
@@ -539,7 +539,7 @@ impl Deployment {
     fn drain(&mut self, host: usize) {
         let Some(drain) = self.world.machine(host).wanted_drain() else { return };
         if self.nodes[host].side.as_ref().is_none_or(|side| !side.job.delays(drain)) {
-            self.world.tell(host, Event::Drained);
+            self.world.send_event(host, Event::Drained);
         }
     }
 }

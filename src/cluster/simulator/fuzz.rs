@@ -124,7 +124,7 @@ impl Source {
 }
 
 #[test]
-fn nothing_from_outside_breaks_a_machine() {
+fn no_input_breaks_the_state_machine() {
     for seed in 0..setting("BASALT_CLUSTER_HISTORIES").unwrap_or(20) {
         let mut world = World::new(seed, 2000);
         world.populate(6, 3);

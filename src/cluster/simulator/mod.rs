@@ -121,7 +121,7 @@ impl Traffic {
 }
 
 #[derive(Default)]
-pub struct Figures {
+pub struct Measurements {
     /// The traffic of an idle cluster during `idle_ms`.
     idle: Traffic,
     idle_ms: u64,
@@ -131,7 +131,7 @@ pub struct Figures {
     failover_ms: u64,
 }
 
-fn measure(nodes: usize, timeout_ms: u64) -> Figures {
+fn measure(nodes: usize, timeout_ms: u64) -> Measurements {
     let mut world = World::new(1, timeout_ms);
     world.writes_files = false;
     world.populate(nodes, nodes / 2);
@@ -150,7 +150,7 @@ fn measure(nodes: usize, timeout_ms: u64) -> Figures {
     let failover_ms = world
         .run_until(1, |world| world.machine(nodes / 2).myself().is_voter() && world.is_known(&world.hosts[nodes / 2]));
     world.converge(100);
-    Figures { idle, idle_ms: timeout_ms, join_ms, failover_ms }
+    Measurements { idle, idle_ms: timeout_ms, join_ms, failover_ms }
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn traffic_and_time_to_agree_are_below_those_of_redis() {
             ("Basalt", measure(nodes, timeout_ms)),
             ("Redis (model)", redis_model::measure(nodes, timeout_ms, if nodes > 100 { 1 } else { 10 })),
         ];
-        let [ours, theirs] = both.map(|(name, Figures { idle, idle_ms, join_ms, failover_ms })| {
+        let [ours, theirs] = both.map(|(name, Measurements { idle, idle_ms, join_ms, failover_ms })| {
             let [messages, bytes, wire] = [idle.messages, idle.bytes, idle.wire_bytes]
                 .map(|sum| sum as f64 * 1000.0 / idle_ms as f64 / nodes as f64);
             println!("| {nodes} | {name} | {messages:.1} | {bytes:.0} | {wire:.0} | {join_ms} | {failover_ms} |");

@@ -5,7 +5,7 @@
 //! their last PONG in seconds, which the receiver adopts. The network has no delay and clocks agree. `../README.md`
 //! compares the model with real clusters.
 
-use super::{Figures, Traffic};
+use super::{Measurements, Traffic};
 use crate::types::rng::Rng;
 
 const TICK_MS: u64 = 100;
@@ -28,22 +28,15 @@ struct Model {
 }
 
 /// Returns the mean of several runs, because the times vary.
-pub fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Figures {
-    let mut figures = Figures::default();
+pub fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Measurements {
+    let mut figures = Measurements::default();
     for seed in 0..runs {
         let mut rng = Rng::new(seed);
         let pongs =
             (0..nodes).map(|_| (0..nodes).map(|_| Some(timeout_ms - rng.below(1000) as u64)).collect()).collect();
         let reports = vec![Vec::new(); nodes];
-        let mut model = Model {
-            timeout_ms,
-            now_ms: timeout_ms,
-            pongs,
-            killed_ms: None,
-            reports,
-            traffic: Traffic::default(),
-            rng,
-        };
+        let mut model =
+            Model { timeout_ms, now_ms: timeout_ms, pongs, killed_ms: None, reports, traffic: Traffic::default(), rng };
         model.run_until(|model| model.now_ms >= 4 * timeout_ms);
         model.traffic = Traffic::default();
         figures.idle_ms = model.run_until(|model| model.now_ms >= 8 * timeout_ms);

@@ -89,7 +89,7 @@ fn votes_wait_for_the_disk() {
 }
 
 #[test]
-fn a_minority_stops_serving_and_elects_nobody() {
+fn a_minority_stops_serving_and_elects_no_primary() {
     let mut world = cluster(1, 6, 3);
     world.rearrange(|index, host| host.side = usize::from(index == 0 || index == 4));
     assert!(world.run_until(10, |world| !serves(world, 0)) <= TIMEOUT_MS + 50);
@@ -118,7 +118,7 @@ fn the_end_of_a_partition_without_a_majority_causes_no_failover() {
 fn a_primary_leaves_when_its_replica_has_everything() {
     let mut world = cluster(1, 6, 3);
     world.set_offset(0, 50);
-    world.tell(0, Event::Leave);
+    world.send_event(0, Event::Leave);
     world.run(1000);
     assert!(world.hosts[0].are_writes_paused && !world.hosts[0].may_leave && !serves(&world, 3));
     world.set_offset(3, 50);
@@ -134,12 +134,12 @@ fn a_primary_with_files_hands_over_only_to_a_replica_with_files() {
     let turn_off_saving = |world: &mut World, host: usize| {
         let machine = world.hosts[host].machine.as_mut().unwrap();
         machine.configure(&volatile, machine.now());
-        world.tell(host, Event::Woken);
+        world.send_event(host, Event::Woken);
         world.run(10);
     };
     turn_off_saving(&mut world, 6);
     assert!(world.machine(0).has_durable_successor());
-    world.tell(0, Event::Leave);
+    world.send_event(0, Event::Leave);
     world.run_until(1, |world| serves(world, 3));
 
     turn_off_saving(&mut world, 0);
@@ -164,7 +164,7 @@ fn a_primary_that_was_replaced_during_a_stall_or_its_load_does_not_serve() {
         world.run(3 * TIMEOUT_MS);
         assert!(serves(&world, 3));
         let no_slots = Default::default();
-        world.tell(0, if is_loading { Event::Loaded(&no_slots) } else { Event::Woken });
+        world.send_event(0, if is_loading { Event::Loaded(&no_slots) } else { Event::Woken });
         assert!(!serves(&world, 0), "loading: {is_loading}");
     }
 }
@@ -230,7 +230,7 @@ fn the_cluster_stays_up_while_a_shard_loses_its_last_slots() {
     for seed in 0..10 {
         let mut world = cluster(seed, 6, 3);
         world.loss_percent = 10;
-        world.tell(1, Event::ClaimSlots(&world.machine(0).myself().slots.iter().collect()));
+        world.send_event(1, Event::ClaimSlots(&world.machine(0).myself().slots.iter().collect()));
         world.run_until(1, |world| {
             assert!(world.running().all(|machine| machine.state.is_ok), "seed {seed}");
             world.running().all(|machine| machine.table.voters().len() == 2)
@@ -243,7 +243,7 @@ fn the_cluster_stays_up_while_a_shard_loses_its_last_slots() {
 fn other_nodes_name_the_core_endpoints() {
     let mut world = cluster(1, 3, 3);
     let cores = [(7000, 0..100), (7001, 100..9000), (7002, 9000..16384)];
-    world.tell(0, Event::Cores(cores.map(|(port, slots)| CoreEndpoint { port, slots }).into()));
+    world.send_event(0, Event::Cores(cores.map(|(port, slots)| CoreEndpoint { port, slots }).into()));
     world.run(10);
     let slots = world.command(1, "slots").replace("\r\n", " ");
     assert!(slots.starts_with("*4 *3 :0 :99 *4 $8 10.0.0.1 :7000 "), "{slots}");

@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 
 use crate::cluster::node::NodeId;
 use crate::cluster::ranges::Ranges;
-use crate::cluster::{Action, Cluster, Event, LinkId, Loss, ReplicationState, Request, Viewer};
+use crate::cluster::{Action, Cluster, Event, LinkId, LossReason, ReplicationState, Request, Viewer};
 use crate::config::Config;
 use crate::resp::{OwnedArgs, Proto, written};
 use crate::slots::{SLOTS, SlotSet};
@@ -42,7 +42,7 @@ pub struct Host {
     rate: u64,
     skew_ms: u64,
     /// The number of crashes. Messages in flight to an earlier process are not delivered.
-    life: u32,
+    generation: u32,
     wake_ms: u64,
     pub is_saving: bool,
     /// Actions that wait for the disk.
@@ -53,13 +53,13 @@ pub struct Host {
 #[derive(Clone, Copy)]
 struct Peer {
     host: usize,
-    life: u32,
+    generation: u32,
     link: LinkId,
     /// The arrival time of the last packet sent to this peer.
     arrival_ms: u64,
 }
 
-enum What {
+enum Message {
     Wake,
     Saved(Option<String>),
     WritesPaused,
@@ -71,9 +71,9 @@ enum What {
 
 struct Delivery {
     to: usize,
-    life: u32,
+    generation: u32,
     from: usize,
-    what: What,
+    message: Message,
 }
 
 pub struct World {
@@ -213,7 +213,7 @@ impl World {
         let is_primary_empty = self.hosts[host].refuses_primary;
         let is_link_down = is_primary_empty;
         let state = ReplicationState { offset, primary_heard_ms, is_link_down, is_primary_empty, ..Default::default() };
-        self.tell(host, Event::Replication(state));
+        self.send_event(host, Event::Replication(state));
     }
 
     /// Kills a host and starts it with nodes.conf but without data. Its replicas with data refuse to copy it.
@@ -236,7 +236,7 @@ impl World {
     pub fn kill(&mut self, host: usize) {
         self.hosts[host].machine = None;
         self.reset_links(host);
-        self.hosts[host].life += 1;
+        self.hosts[host].generation += 1;
     }
 
     pub fn reset_links(&mut self, host: usize) {
@@ -244,7 +244,7 @@ impl World {
         links.sort();
         for link in links {
             self.close(host, link);
-            self.tell(host, Event::Lost { link, reason: Loss::Other });
+            self.send_event(host, Event::Lost { link, reason: LossReason::Other });
         }
     }
 
@@ -263,7 +263,7 @@ impl World {
         reply
     }
 
-    pub fn tell(&mut self, host: usize, event: Event<'_>) {
+    pub fn send_event(&mut self, host: usize, event: Event<'_>) {
         let now_ms = self.hosts[host].clock_ms(self.now_ms);
         if let Some(machine) = &mut self.hosts[host].machine {
             machine.handle(event, now_ms);
@@ -311,10 +311,10 @@ impl World {
     pub fn is_known(&self, host: &Host) -> bool {
         let Some(subject) = &host.machine else { return true };
         let (truth, ip) = (subject.myself(), host.ip().to_string());
-        let true_head = &subject.table[subject.table.head(0)];
+        let true_head = &subject.table[subject.table.primary_or_self(0)];
         self.running().all(|Cluster { table, .. }| {
             table.find(&truth.id).is_some_and(|key| {
-                let (node, head) = (&table[key], &table[table.head(key)]);
+                let (node, head) = (&table[key], &table[table.primary_or_self(key)]);
                 (key == 0 || node.is_linked())
                     && node.is_healthy()
                     && head.is_primary()
@@ -325,40 +325,41 @@ impl World {
     }
 
     fn deliver(&mut self, delivery: Delivery) {
-        let Delivery { to, life, from, .. } = delivery;
-        if self.hosts[to].life != life {
+        let Delivery { to, generation: life, from, .. } = delivery;
+        if self.hosts[to].generation != life {
             return;
         }
         if self.hosts[to].is_stalled || self.hosts[to].side != self.hosts[from].side {
             // An attempt to connect is left to time out.
-            if !matches!(delivery.what, What::Connect(_)) {
+            if !matches!(delivery.message, Message::Connect(_)) {
                 self.held.push_back(delivery);
             }
             return;
         }
         let host = &mut self.hosts[to];
-        match delivery.what {
-            What::Wake if host.wake_ms > self.now_ms => {}
-            What::Wake => {
+        match delivery.message {
+            Message::Wake if host.wake_ms > self.now_ms => {}
+            Message::Wake => {
                 host.wake_ms = u64::MAX;
-                self.tell(to, Event::Woken);
+                self.send_event(to, Event::Woken);
             }
-            What::Saved(text) => {
+            Message::Saved(text) => {
                 (host.disk, host.is_saving) = (text.or(host.disk.take()), false);
-                self.tell(to, Event::Saved(true));
+                self.send_event(to, Event::Saved(true));
             }
-            What::WritesPaused => self.tell(to, Event::WritesPaused { offset: self.hosts[to].offset }),
-            What::Connect(link) | What::Data(link, _) | What::Lost(link) if !host.links.contains_key(&link) => {}
-            What::Connect(link) => self.establish(to, link, from),
-            What::Data(link, bytes) => {
+            Message::WritesPaused => self.send_event(to, Event::WritesPaused { offset: self.hosts[to].offset }),
+            Message::Connect(link) | Message::Data(link, _) | Message::Lost(link)
+                if !host.links.contains_key(&link) => {}
+            Message::Connect(link) => self.establish(to, link, from),
+            Message::Data(link, bytes) => {
                 let cut = if self.loss_percent > 0 { self.rng.below(bytes.len()) } else { 0 };
                 for bytes in [&bytes[..cut], &bytes[cut..]].into_iter().filter(|part| !part.is_empty()) {
-                    self.tell(to, Event::Received { link, bytes });
+                    self.send_event(to, Event::Received { link, bytes });
                 }
             }
-            What::Lost(link) => {
+            Message::Lost(link) => {
                 host.links.remove(&link);
-                self.tell(to, Event::Lost { link, reason: Loss::Other });
+                self.send_event(to, Event::Lost { link, reason: LossReason::Other });
             }
         }
     }
@@ -366,7 +367,7 @@ impl World {
     fn establish(&mut self, client: usize, link: LinkId, server: usize) {
         if self.hosts[server].machine.is_none() {
             self.hosts[client].links.remove(&link);
-            return self.tell(client, Event::Lost { link, reason: Loss::Refused });
+            return self.send_event(client, Event::Lost { link, reason: LossReason::Refused });
         }
         if self.hosts[server].is_stalled {
             return;
@@ -374,22 +375,25 @@ impl World {
         self.last_link += 1;
         let accepted = LinkId::Incoming(self.last_link);
         for (host, link, other, other_link) in [(server, accepted, client, link), (client, link, server, accepted)] {
-            let peer = Peer { host: other, life: self.hosts[other].life, link: other_link, arrival_ms: 0 };
+            let peer = Peer { host: other, generation: self.hosts[other].generation, link: other_link, arrival_ms: 0 };
             self.hosts[host].links.insert(link, Some(peer));
-            self.tell(host, Event::Connected { link, own_ip: self.hosts[host].ip(), peer_ip: self.hosts[other].ip() });
+            self.send_event(
+                host,
+                Event::Connected { link, own_ip: self.hosts[host].ip(), peer_ip: self.hosts[other].ip() },
+            );
         }
     }
 
-    fn post(&mut self, delay_ms: u64, to: usize, from: usize, what: What) {
+    fn post(&mut self, delay_ms: u64, to: usize, from: usize, what: Message) {
         self.queue.entry(self.now_ms + delay_ms).or_default().push_back(Delivery {
             to,
-            life: self.hosts[to].life,
+            generation: self.hosts[to].generation,
             from,
-            what,
+            message: what,
         });
     }
 
-    fn transmit(&mut self, from: usize, link: LinkId, what: impl FnOnce(LinkId) -> What) {
+    fn transmit(&mut self, from: usize, link: LinkId, what: impl FnOnce(LinkId) -> Message) {
         let Some(Some(peer)) = self.hosts[from].links.get_mut(&link) else { return };
         let mut delay_ms = 1 + self.rng.below(2) as u64;
         while self.rng.below(100) < self.loss_percent && delay_ms < 16 * RETRANSMIT_MS {
@@ -398,14 +402,14 @@ impl World {
         peer.arrival_ms = peer.arrival_ms.max(self.now_ms + delay_ms);
         self.queue.entry(peer.arrival_ms).or_default().push_back(Delivery {
             to: peer.host,
-            life: peer.life,
+            generation: peer.generation,
             from,
-            what: what(peer.link),
+            message: what(peer.link),
         });
     }
 
     fn close(&mut self, host: usize, link: LinkId) {
-        self.transmit(host, link, What::Lost);
+        self.transmit(host, link, Message::Lost);
         self.hosts[host].links.remove(&link);
     }
 
@@ -426,12 +430,12 @@ impl World {
         let wake_ms = ((machine.wakes_at() - UNIX_START_MS - host.skew_ms) * 1000).div_ceil(host.rate).max(self.now_ms);
         if wake_ms < host.wake_ms {
             host.wake_ms = wake_ms;
-            self.post(wake_ms - self.now_ms, index, index, What::Wake);
+            self.post(wake_ms - self.now_ms, index, index, Message::Wake);
         }
         if let Some(text) = text {
             self.hosts[index].is_saving = true;
             let delay_ms = 1 + self.rng.below(self.max_save_ms) as u64;
-            self.post(delay_ms, index, index, What::Saved(text));
+            self.post(delay_ms, index, index, Message::Saved(text));
         }
         // A migration takes its epoch without a vote.
         if has_changed && !self.has_migrations {
@@ -452,7 +456,7 @@ impl World {
             self.set_offset(index, self.hosts[index].offset);
         }
         if !self.has_migrations && self.hosts[index].machine.as_ref().is_some_and(|it| it.wanted_drain().is_some()) {
-            self.tell(index, Event::Drained);
+            self.send_event(index, Event::Drained);
         }
     }
 
@@ -462,17 +466,17 @@ impl World {
                 self.hosts[host].links.insert(link, None);
                 if let Some(server) = self.resolve(&name) {
                     let delay_ms = 1 + self.rng.below(self.max_connect_ms) as u64;
-                    self.post(delay_ms, host, server, What::Connect(link));
+                    self.post(delay_ms, host, server, Message::Connect(link));
                 }
             }
             Action::Send { link, bytes } => {
                 self.traffic.count(bytes.len());
-                self.transmit(host, link, |link| What::Data(link, bytes));
+                self.transmit(host, link, |link| Message::Data(link, bytes));
             }
             Action::Close { link } => self.close(host, link),
             Action::PauseWrites => {
                 self.hosts[host].are_writes_paused = true;
-                self.post(1, host, host, What::WritesPaused);
+                self.post(1, host, host, Message::WritesPaused);
             }
             Action::ResumeWrites => self.hosts[host].are_writes_paused = false,
             Action::MayLeave => self.hosts[host].may_leave = true,

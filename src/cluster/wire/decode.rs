@@ -1,7 +1,7 @@
 //! Decodes cluster bus frames. A result of `None` means that the frame is invalid.
 
 use super::*;
-use crate::cluster::limits::{MAX_CONTROL_FRAME_BYTES, MAX_CORES, MAX_EPOCH, MAX_FRAME_BYTES};
+use crate::cluster::limits::{MAX_CONTROL_FRAME_BYTES, MAX_EPOCH, MAX_FRAME_BYTES, MAX_SHARD_ENDPOINTS};
 use crate::cluster::node::{Direction, clean_name};
 use crate::commands::c_string;
 use crate::slots::{CoreEndpoint, SLOTS};
@@ -197,7 +197,7 @@ impl<'a> Reader<'a> {
     fn cores(&mut self) -> Option<Vec<CoreEndpoint>> {
         let mut cores = Vec::new();
         let mut start = 0;
-        for _ in 0..self.u16().filter(|count| *count <= MAX_CORES)? {
+        for _ in 0..self.u16().filter(|count| *count <= MAX_SHARD_ENDPOINTS)? {
             let (port, end) = (self.u16()?, self.u16().filter(|end| *end >= start)?);
             cores.push(CoreEndpoint { port, slots: start..end });
             start = end;

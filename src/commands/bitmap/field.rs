@@ -100,7 +100,8 @@ enum ActionKeyword {
 
 impl ActionKeyword {
     fn parse(word: &[u8]) -> Option<ActionKeyword> {
-        const WORDS: [(&[u8], ActionKeyword); 3] = [(b"get", ActionKeyword::Get), (b"set", ActionKeyword::Set), (b"incrby", ActionKeyword::IncrBy)];
+        const WORDS: [(&[u8], ActionKeyword); 3] =
+            [(b"get", ActionKeyword::Get), (b"set", ActionKeyword::Set), (b"incrby", ActionKeyword::IncrBy)];
         keyword(word, &WORDS)
     }
 
@@ -161,7 +162,8 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
             i += 2;
             continue;
         }
-        let word = ActionKeyword::parse(args.get(i)).filter(|word| remaining >= word.operands()).ok_or(Error::Syntax)?;
+        let word =
+            ActionKeyword::parse(args.get(i)).filter(|word| remaining >= word.operands()).ok_or(Error::Syntax)?;
         let kind = FieldType::parse(args.get(i + 1))?;
         let offset = field_offset(ctx, args.get(i + 2), kind)?;
         let action = match word {

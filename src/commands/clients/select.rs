@@ -1,7 +1,7 @@
 //! Selects the clients that CLIENT LIST shows and CLIENT KILL closes.
 
 use super::ClientInfo;
-use super::filter::{FilterContext, Filter, Subcommand};
+use super::filter::{Filter, FilterContext, Subcommand};
 use crate::commands::Error;
 use crate::resp::{Args, Writer};
 

@@ -10,7 +10,7 @@ pub mod migrate;
 mod transfer;
 
 pub use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};
-pub use transfer::{copy_destination_db, copy, dump, restore};
+pub use transfer::{copy, copy_destination_db, dump, restore};
 
 use super::options::{database, int};
 use super::{Ctx, Error, Outcome, introspect, table};
@@ -127,7 +127,11 @@ pub fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Replies with the value that `reply` derives from the key's metadata, or null if the key does not exist.
-fn reply_with_metadata(ctx: &mut Ctx<'_>, args: &Args<'_>, reply: impl FnOnce(&mut Ctx<'_>, Meta) -> Outcome) -> Outcome {
+fn reply_with_metadata(
+    ctx: &mut Ctx<'_>,
+    args: &Args<'_>,
+    reply: impl FnOnce(&mut Ctx<'_>, Meta) -> Outcome,
+) -> Outcome {
     match ctx.keys.meta(args.get(2)) {
         Some(meta) => reply(ctx, meta),
         None => {

@@ -3,7 +3,7 @@
 use super::SAME_OBJECT;
 use crate::commands::options::{database, int};
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, DetachedValue};
+use crate::keyspace::{DetachedValue, EventClass};
 use crate::rdb;
 use crate::resp::Args;
 

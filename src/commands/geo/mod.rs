@@ -6,7 +6,7 @@
 mod search;
 
 pub use search::{georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore};
-pub use search::{georadiusbymember_store_key, georadius_store_key};
+pub use search::{georadius_store_key, georadiusbymember_store_key};
 
 use super::zset::{Conditions, Pairs, add, lookup};
 use super::{Ctx, Error, Outcome};

@@ -257,7 +257,8 @@ impl<'a> Request<'a> {
             };
             return Ok(2);
         }
-        if remaining >= 2 && args.is(at, "fromlonlat") && !matches!(self.centre, Centre::Member(_) | Centre::MissingKey) {
+        if remaining >= 2 && args.is(at, "fromlonlat") && !matches!(self.centre, Centre::Member(_) | Centre::MissingKey)
+        {
             self.centre = Centre::Place(point(args, at + 1)?);
             return Ok(3);
         }

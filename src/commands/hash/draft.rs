@@ -7,7 +7,7 @@ use crate::commands::scratch::with_scratch;
 use crate::commands::{Ctx, Error};
 use crate::keyspace::CollectionMut;
 use crate::resp::Writer;
-use crate::types::hash::{Hash, Limits, FieldState, Ttl, compact};
+use crate::types::hash::{FieldState, Hash, Limits, Ttl, compact};
 
 enum DraftEncoding<'a> {
     Compact(&'a mut Vec<u8>),

@@ -1,13 +1,13 @@
 //! Hash field expiry: the HEXPIRE and HTTL families, as in Redis 7.4.
 
 use super::draft::{Draft, KeyEffect};
-use super::{Ctx, CollectionRef, Outcome, compact};
+use super::{CollectionRef, Ctx, Outcome, compact};
 use crate::commands::field_options::{
     CONDITION_NOT_MET, DELETED, DONE, ExpireOptions, FIELDS, NO_EXPIRY, NO_FIELD, field_time,
 };
 use crate::commands::options::TimeForm;
 use crate::resp::Args;
-use crate::types::hash::{Hash, FieldState};
+use crate::types::hash::{FieldState, Hash};
 
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
 pub fn hexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
@@ -95,7 +95,13 @@ impl FieldExpiry {
     }
 
     /// Emits the keyspace events and propagates the change for the `touched` fields.
-    pub(super) fn notify_and_propagate(self, ctx: &mut Ctx<'_>, key: &[u8], touched: &ChangedFields<'_>, fate: KeyEffect) {
+    pub(super) fn notify_and_propagate(
+        self,
+        ctx: &mut Ctx<'_>,
+        key: &[u8],
+        touched: &ChangedFields<'_>,
+        fate: KeyEffect,
+    ) {
         if touched.count == 0 {
             return;
         }

@@ -1,7 +1,7 @@
 //! HGETDEL, HGETEX and HSETEX, which combine field access with deletion or expiry, as in Redis 8.0.
 
 use super::draft::{Draft, KeyEffect};
-use super::expiry::{FieldExpiry, ChangedFields};
+use super::expiry::{ChangedFields, FieldExpiry};
 use super::{Ctx, Outcome};
 use crate::commands::field_options::{AddOptions, FIELDS, Lifetime, field_time};
 use crate::commands::options::TimeForm;

@@ -22,9 +22,9 @@ pub use getset::{hgetdel, hgetex, hsetex};
 pub use random::hrandfield;
 pub use write::{hdel, hincrby, hincrbyfloat, hmset, hset, hsetnx};
 
-use super::scan_options::{self, ScanPayload, ScanOptions};
+use super::scan_options::{self, ScanOptions, ScanPayload};
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, CollectionRef};
+use crate::keyspace::{CollectionRef, EventClass};
 use crate::resp::{Args, Writer};
 use crate::types::hash::{Hash, compact, is_live};
 use crate::types::packed::Item;

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::{Ctx, Error, HeldHash, Outcome, Value, live, live_len, write_value};
 use crate::commands::options::int;
 use crate::commands::random_repeats::write_repeated;
-use crate::keyspace::{Rng, CollectionRef};
+use crate::keyspace::{CollectionRef, Rng};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::hash::{Hash, compact};
 
@@ -58,9 +58,8 @@ pub fn hrandfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// Returns a random field and its value.
 fn pick<'a>(hash: &HeldHash<'a>, now_ms: u64, rng: &mut Rng) -> Option<(Value<'a>, Value<'a>)> {
     match hash {
-        CollectionRef::Packed(bytes) => {
-            compact::random(bytes, rng.next_u64(), now_ms).map(|field| (Value::Item(field.name), Value::Item(field.value)))
-        }
+        CollectionRef::Packed(bytes) => compact::random(bytes, rng.next_u64(), now_ms)
+            .map(|field| (Value::Item(field.name), Value::Item(field.value))),
         CollectionRef::Full(full) => {
             full.random(now_ms, || rng.next_u64()).map(|pair| (Value::Text(pair.field()), Value::Text(pair.value())))
         }
@@ -105,7 +104,14 @@ fn reply_with_count(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Writes `count` random fields, which may repeat.
-fn write_with_repeats(out: &mut Writer<'_>, content: ReplyContent, hash: &HeldHash<'_>, now_ms: u64, count: u64, rng: Rng) {
+fn write_with_repeats(
+    out: &mut Writer<'_>,
+    content: ReplyContent,
+    hash: &HeldHash<'_>,
+    now_ms: u64,
+    count: u64,
+    rng: Rng,
+) {
     let mut fields = Vec::new();
     // Scan a packed hash once instead of once per pick. The list is also the fallback when a random draw from a table
     // finds only expired fields.

@@ -28,7 +28,7 @@ use std::ops::Range;
 use super::options::int;
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, CollectionRef, CollectionMut, KeyView, WrongType};
+use crate::keyspace::{CollectionMut, CollectionRef, EventClass, KeyView, WrongType};
 use crate::resp::{Args, Writer};
 use crate::types::Encodings;
 use crate::types::list::{List, Side, compact};

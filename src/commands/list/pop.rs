@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use super::{Remaining, after_shrinking, pop_event, len_for_write, parse_side, with_scratch, write_item};
+use super::{Remaining, after_shrinking, len_for_write, parse_side, pop_event, with_scratch, write_item};
 use crate::commands::blocking::{TimeoutReply, deadline_from_seconds};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};

@@ -1,9 +1,9 @@
 //! LMOVE, RPOPLPUSH, and the blocking BLMOVE and BRPOPLPUSH.
 
-use super::pop::{pop, finish_pop};
+use super::pop::{finish_pop, pop};
 use super::push::push;
-use super::{event, pop_event, push_event, len_for_write, parse_side, with_scratch, write_item};
-use crate::commands::blocking::{TimeoutReply, Block, deadline_from_seconds};
+use super::{event, len_for_write, parse_side, pop_event, push_event, with_scratch, write_item};
+use crate::commands::blocking::{Block, TimeoutReply, deadline_from_seconds};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::{CollectionMut, Kind};
 use crate::resp::Args;

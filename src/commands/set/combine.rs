@@ -12,7 +12,12 @@ use crate::types::set::{Draft, SetRef};
 const MAX_PROBED_SETS: usize = 8;
 
 /// Checks that each key is a set or missing, which counts as a read of each. Returns the keys that exist.
-fn existing_sets<'a>(keys: &mut KeyView<'_>, args: &Args<'a>, from: usize, count: usize) -> Result<Vec<&'a [u8]>, WrongType> {
+fn existing_sets<'a>(
+    keys: &mut KeyView<'_>,
+    args: &Args<'a>,
+    from: usize,
+    count: usize,
+) -> Result<Vec<&'a [u8]>, WrongType> {
     // Expire members before reading any key: a key that is named twice must not disappear after it was found.
     args.iter_from(from).take(count).for_each(|name| keys.expire_fields(name, std::iter::empty()));
     let mut existing = Vec::with_capacity(count);

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{add, event, expire_and_read, found, remove, notify_removed};
+use super::{add, event, expire_and_read, found, notify_removed, remove};
 use crate::commands::field_options::{
     AddOptions, CONDITION_NOT_MET, DELETED, DONE, ExpireOptions, Lifetime, MEMBERS, NO_EXPIRY, NO_FIELD, field_time,
 };

@@ -19,10 +19,10 @@ pub use combine::{sdiff, sdiffstore, sinter, sintercard, sinterstore, smembers, 
 pub use expiry::{saddex, sexpire, sexpireat, sexpiretime, spersist, spexpire, spexpireat, spexpiretime, spttl, sttl};
 pub use random::{spop, srandmember};
 
-use super::scan_options::{self, ScanPayload, ScanOptions};
+use super::scan_options::{self, ScanOptions, ScanPayload};
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, CollectionRef, CollectionMut, KeyView, WrongType};
+use crate::keyspace::{CollectionMut, CollectionRef, EventClass, KeyView, WrongType};
 use crate::resp::{Args, Writer};
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};

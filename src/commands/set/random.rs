@@ -7,7 +7,7 @@ use super::{Ctx, Error, Outcome, event, expire_and_read, found, put, remove, wri
 use crate::commands::options::int;
 use crate::commands::random_repeats::write_repeated;
 use crate::commands::scratch::with_scratch;
-use crate::keyspace::{Rng, CollectionMut};
+use crate::keyspace::{CollectionMut, Rng};
 use crate::resp::{Args, Writer};
 use crate::types::Collection;
 use crate::types::lazy_free;

@@ -16,7 +16,7 @@ use super::options::int;
 use super::propagation::chunk_elements;
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, CollectionRef, KeyView, ValueRef};
+use crate::keyspace::{CollectionRef, EventClass, KeyView, ValueRef};
 use crate::resp::{Args, Writer};
 use crate::slots::{slot_of, slot_of_pattern};
 use crate::types::hash::{self, Hash};
@@ -366,7 +366,13 @@ impl Query {
 
     /// Calls `f` with each item of the result. `values` has one list per pattern of [`Query::gets`], parallel to
     /// `order`.
-    fn for_each(&self, elements: &StringList, order: &[usize], values: &[StringList], mut f: impl FnMut(Option<&[u8]>)) {
+    fn for_each(
+        &self,
+        elements: &StringList,
+        order: &[usize],
+        values: &[StringList],
+        mut f: impl FnMut(Option<&[u8]>),
+    ) {
         for (place, index) in order.iter().enumerate() {
             if self.gets.is_empty() {
                 f(elements.get(*index));
@@ -455,7 +461,11 @@ fn number(text: &[u8]) -> Option<f64> {
 const DEDUP_MIN_BYTES: usize = 64;
 
 /// Looks up the pattern's value for each of `elements`.
-pub fn look_up_all<'a>(keys: &mut KeyView<'_>, pattern: &Pattern, elements: impl Iterator<Item = &'a [u8]>) -> StringList {
+pub fn look_up_all<'a>(
+    keys: &mut KeyView<'_>,
+    pattern: &Pattern,
+    elements: impl Iterator<Item = &'a [u8]>,
+) -> StringList {
     let (mut values, mut key) = (StringList::default(), Vec::new());
     let mut kept: HashMap<&[u8], usize> = HashMap::new();
     for element in elements {

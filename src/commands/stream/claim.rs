@@ -1,14 +1,14 @@
 //! Commands on pending entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use super::{
-    GroupPropagator, count_to_limit, touch_consumer, event, no_key_or_group, note_active, now_ms, parse_count, parse_end, parse_id,
-    parse_int_or, parse_start, stream, stream_for_write, write_entry, write_id,
+    GroupPropagator, count_to_limit, event, no_key_or_group, note_active, now_ms, parse_count, parse_end, parse_id,
+    parse_int_or, parse_start, stream, stream_for_write, touch_consumer, write_entry, write_id,
 };
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
-use crate::types::stream::{Consumer, Entries, Group, Id, Log, ConsumerId, Pending};
+use crate::types::stream::{Consumer, ConsumerId, Entries, Group, Id, Log, Pending};
 
 /// XACK key group id [id ...]
 pub fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {

@@ -70,7 +70,9 @@ pub fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let full = match args.len() {
         3 => None,
         4 if args.is(3, "full") => Some(DEFAULT_FULL_COUNT),
-        6 if args.is(3, "full") && args.is(4, "count") => Some(u64::try_from(int(args.get(5))?).unwrap_or(DEFAULT_FULL_COUNT)),
+        6 if args.is(3, "full") && args.is(4, "count") => {
+            Some(u64::try_from(int(args.get(5))?).unwrap_or(DEFAULT_FULL_COUNT))
+        }
         _ => return Err(Error::subcommand_syntax(args)),
     };
     let (out, log) = (&mut ctx.out, stream.log());

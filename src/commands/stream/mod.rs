@@ -34,11 +34,13 @@ use super::error::c_string;
 use super::options::int;
 use super::propagation::Propagation;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, CollectionRef, CollectionMut, KeyView};
+use crate::keyspace::{CollectionMut, CollectionRef, EventClass, KeyView};
 use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
 use crate::types::packed::Item;
-use crate::types::stream::{BoundError, Entries, Entry, Group, Id, MAX_ID_TEXT, ConsumerId, Pending, SetIdError, Stream};
+use crate::types::stream::{
+    BoundError, ConsumerId, Entries, Entry, Group, Id, MAX_ID_TEXT, Pending, SetIdError, Stream,
+};
 
 const INVALID_ID: Error = Error::text("ERR Invalid stream ID specified as stream command argument");
 

@@ -4,16 +4,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{
-    GroupPropagator, count_to_limit, touch_consumer, event, note_active, now_ms, parse_count, parse_id, stream, stream_for_write,
-    write_entries, write_entry, write_id,
+    GroupPropagator, count_to_limit, event, note_active, now_ms, parse_count, parse_id, stream, stream_for_write,
+    touch_consumer, write_entries, write_entry, write_id,
 };
-use crate::commands::blocking::{TimeoutReply, Block, WakeCondition, deadline_from_millis};
+use crate::commands::blocking::{Block, TimeoutReply, WakeCondition, deadline_from_millis};
 use crate::commands::error::c_string;
 use crate::commands::keys::KeyRange;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Kind;
 use crate::resp::{Args, OwnedArgs, Proto, Writer};
-use crate::types::stream::{Entries, Group, Id, Log, MAX_ID_TEXT, ConsumerId, Stream};
+use crate::types::stream::{ConsumerId, Entries, Group, Id, Log, MAX_ID_TEXT, Stream};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
@@ -344,7 +344,15 @@ fn read_for_group(
 }
 
 /// Redelivers a consumer's pending entries after `id` and writes them to the reply.
-fn write_history(out: &mut Writer<'_>, log: &Log, group: &mut Group, owner: ConsumerId, id: Id, count: usize, now_ms: i64) {
+fn write_history(
+    out: &mut Writer<'_>,
+    log: &Log,
+    group: &mut Group,
+    owner: ConsumerId,
+    id: Id,
+    count: usize,
+    now_ms: i64,
+) {
     let (mark, mut written) = (out.mark(), 0);
     let mut next = id.next();
     let following = |group: &Group, from: Option<Id>| group.consumer(owner)?.pending_ids(from?, Id::MAX).next();

@@ -95,8 +95,12 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     /// Parses the options, starting at argument `first`.
     fn parse(args: &Args<'a>, first: usize) -> Result<Options<'a>, Error> {
-        let mut options =
-            Options { condition: Condition::Always, comparison: None, reply: Reply::Done, lifetime: Lifetime::Unspecified };
+        let mut options = Options {
+            condition: Condition::Always,
+            comparison: None,
+            reply: Reply::Done,
+            lifetime: Lifetime::Unspecified,
+        };
         let mut i = first;
         while i < args.len() {
             i += options.parse_option(args, i).ok_or(Error::Syntax)?;

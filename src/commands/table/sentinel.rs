@@ -20,7 +20,11 @@ pub const COMMANDS: &[Command] = &[Command::new("sentinel", -2, Group::Sentinel,
     .subcommands(SENTINEL)];
 
 const SENTINEL: &[Command] = &[
-    primary_subcommand("ckquorum").about("2.8.4", CONSTANT, "Checks whether enough Sentinels are reachable for a failover."),
+    primary_subcommand("ckquorum").about(
+        "2.8.4",
+        CONSTANT,
+        "Checks whether enough Sentinels are reachable for a failover.",
+    ),
     command("config", -4)
         .about("6.2.0", "O(N) where N is the number of parameters.", "Shows or changes the global Sentinel settings.")
         .syntax("<GET parameter [parameter ...] | SET parameter value [parameter value ...]>"),
@@ -34,11 +38,16 @@ const SENTINEL: &[Command] = &[
     primary_subcommand("get-master-addr-by-name")
         .about("2.8.4", CONSTANT, "Returns the address of the named primary.")
         .deprecated(MASTER_DEPRECATED_SINCE, "`SENTINEL GET-PRIMARY-ADDR-BY-NAME`"),
-    primary_subcommand("get-primary-addr-by-name").about("8.0.0", CONSTANT, "Returns the address of the named primary."),
+    primary_subcommand("get-primary-addr-by-name").about(
+        "8.0.0",
+        CONSTANT,
+        "Returns the address of the named primary.",
+    ),
     command("info-cache", -3)
         .about("3.2.0", "O(N) where N is the number of instances.", "Returns the cached INFO replies of nodes.")
         .syntax("primary-name [primary-name ...]"),
-    is_down("is-master-down-by-addr", "2.8.4").deprecated(MASTER_DEPRECATED_SINCE, "`SENTINEL IS-PRIMARY-DOWN-BY-ADDR`"),
+    is_down("is-master-down-by-addr", "2.8.4")
+        .deprecated(MASTER_DEPRECATED_SINCE, "`SENTINEL IS-PRIMARY-DOWN-BY-ADDR`"),
     is_down("is-primary-down-by-addr", "8.0.0"),
     primary_subcommand("master")
         .about("2.8.4", CONSTANT, "Returns the state of a primary.")

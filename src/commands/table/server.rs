@@ -58,7 +58,9 @@ const fn flush(name: &'static str, server: Server) -> Command {
 }
 
 const fn replicaof(name: &'static str) -> Command {
-    command(name, 3, Server::ReplicaOf).syntax("<host port | NO ONE>").flags(ROLE_CHANGE_FLAGS.or(Flags::NO_ASYNC_LOADING))
+    command(name, 3, Server::ReplicaOf)
+        .syntax("<host port | NO ONE>")
+        .flags(ROLE_CHANGE_FLAGS.or(Flags::NO_ASYNC_LOADING))
 }
 
 /// The flags of commands that change the node's role. `SYNC_FLAGS` is for those that turn a connection into a replica

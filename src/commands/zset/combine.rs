@@ -5,7 +5,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::member_list::{MemberList, Index, store};
+use super::member_list::{Index, MemberList, store};
 use super::{ReplyShape, write_name};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};

@@ -14,26 +14,26 @@
 //! - `collect`: temporary member lists, and storing them as a sorted set
 //! - `walk`: ZRANDMEMBER and ZSCAN
 
-pub mod member_list;
-pub mod random_scan;
 mod add;
 mod bounds;
 mod combine;
+pub mod member_list;
 mod pop;
+pub mod random_scan;
 mod range;
 mod remove;
 
 pub(super) use add::{Conditions, Pairs, add};
 pub use add::{zadd, zincrby};
-pub(super) use member_list::{MemberList, store};
 pub use combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
+pub(super) use member_list::{MemberList, store};
 pub use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
+pub use random_scan::{zrandmember, zscan};
 pub use range::{zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore};
 pub use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
-pub use random_scan::{zrandmember, zscan};
 
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{EventClass, CollectionRef, KeyView, WrongType};
+use crate::keyspace::{CollectionRef, EventClass, KeyView, WrongType};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::packed::Item;
 use crate::types::zset::{Direction, Zset, ZsetRef};

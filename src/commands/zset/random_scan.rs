@@ -7,7 +7,7 @@ use hashbrown::HashSet;
 use super::{ReplyShape, lookup, write_name};
 use crate::commands::options::int;
 use crate::commands::random_repeats::write_repeated;
-use crate::commands::scan_options::{self, ScanPayload, ScanOptions};
+use crate::commands::scan_options::{self, ScanOptions, ScanPayload};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Rng;
 use crate::resp::{Args, DoubleText, Writer};

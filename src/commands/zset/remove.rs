@@ -29,7 +29,13 @@ pub fn zrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 (removed, removed == 0)
             }
         };
-        Ok::<_, Error>(finish_removal(ctx, key, removed, "zrem", if left { Remaining::Changed } else { Remaining::Nothing }))
+        Ok::<_, Error>(finish_removal(
+            ctx,
+            key,
+            removed,
+            "zrem",
+            if left { Remaining::Changed } else { Remaining::Nothing },
+        ))
     })?;
     ctx.out.int(removed as i64);
     Ok(())

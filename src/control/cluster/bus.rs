@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, warn};
 
-use crate::cluster::{Event, LinkId, Loss};
+use crate::cluster::{Event, LinkId, LossReason};
 use crate::config::Config;
 use crate::net::{Links, Target};
 use crate::runtime::{Event as SocketEvent, SocketId};
@@ -95,14 +95,14 @@ impl Bus {
 
     pub fn connect(&mut self, io: &mut ShardIo, link: LinkId, host: String, port: u16) {
         let socket = self.links.open(io, Target { host, port, ..self.template.clone() });
-        self.enter(link, socket);
+        self.register(link, socket);
     }
 
     /// Sends bytes on a link. If its buffer is full, closes the link and returns [`Event::Lost`].
     pub fn send(&mut self, io: &mut ShardIo, link: LinkId, bytes: &[u8]) -> Option<Event<'static>> {
         let socket = *self.sockets.get(&link)?;
         let is_sent = !self.overflows(link) && self.links.send(io, socket, bytes);
-        if is_sent { None } else { self.lose(io, link, Loss::Overflow) }
+        if is_sent { None } else { self.close_with_reason(io, link, LossReason::Overflow) }
     }
 
     pub fn close(&mut self, io: &mut ShardIo, link: LinkId) {
@@ -125,7 +125,7 @@ impl Bus {
         self.links.check_timeouts(io, Instant::now());
         let is_stalled = |link| self.handshakes.get(&link).is_some_and(|since| since.elapsed() > HANDSHAKE_TIMEOUT);
         let over: Vec<_> = self.links().filter(|link| self.overflows(*link) || is_stalled(*link)).collect();
-        over.into_iter().filter_map(|link| self.lose(io, link, Loss::Overflow)).collect()
+        over.into_iter().filter_map(|link| self.close_with_reason(io, link, LossReason::Overflow)).collect()
     }
 
     pub fn owns(&self, event: &SocketEvent<'_>) -> bool {
@@ -153,10 +153,10 @@ impl Bus {
             SocketEvent::Received { data, .. } => Some(Event::Received { link: link?, bytes: data }),
             SocketEvent::Connected { socket, error: None } => self.connected(io, link?, socket),
             SocketEvent::Connected { error: Some(error), .. } if error.kind() == ErrorKind::ConnectionRefused => {
-                self.lose(io, link?, Loss::Refused)
+                self.close_with_reason(io, link?, LossReason::Refused)
             }
             SocketEvent::Connected { .. } | SocketEvent::Ended { .. } | SocketEvent::SendFailed { .. } => {
-                self.lose(io, link?, Loss::Other)
+                self.close_with_reason(io, link?, LossReason::Other)
             }
             SocketEvent::Readable { .. }
             | SocketEvent::ReceivedInto { .. }
@@ -173,19 +173,19 @@ impl Bus {
         let socket = self.links.accept(io, fd, self.template.clone())?;
         self.accepted += 1;
         let link = LinkId::Incoming(self.accepted);
-        self.enter(link, socket);
+        self.register(link, socket);
         self.handshakes.insert(link, Instant::now());
         Ok(if self.template.tls.is_some() { None } else { self.connected(io, link, socket) })
     }
 
-    fn enter(&mut self, link: LinkId, socket: SocketId) {
+    fn register(&mut self, link: LinkId, socket: SocketId) {
         self.sockets.insert(link, socket);
         self.ids.insert(socket, link);
     }
 
     fn connected(&mut self, io: &mut ShardIo, link: LinkId, socket: SocketId) -> Option<Event<'static>> {
         let Some((own, peer)) = self.links.endpoints(socket).and_then(|ends| ends.local.zip(ends.peer)) else {
-            return self.lose(io, link, Loss::Other);
+            return self.close_with_reason(io, link, LossReason::Other);
         };
         self.handshakes.remove(&link);
         io.start_receiving(socket);
@@ -198,7 +198,7 @@ impl Bus {
     }
 
     /// Closes a link. Returns the event for the state machine, unless the link was never reported to it.
-    fn lose(&mut self, io: &mut ShardIo, link: LinkId, reason: Loss) -> Option<Event<'static>> {
+    fn close_with_reason(&mut self, io: &mut ShardIo, link: LinkId, reason: LossReason) -> Option<Event<'static>> {
         self.close(io, link);
         self.handshakes.remove(&link).is_none().then_some(Event::Lost { link, reason })
     }

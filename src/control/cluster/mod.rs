@@ -103,7 +103,7 @@ impl ClusterSide {
         if !config.cluster_enabled {
             return Ok(None);
         }
-        check(config)?;
+        check_config(config)?;
         let (file, saved) = NodesFile::open(&config.cluster_config_file)?;
         let path = file.path.display();
         let bus = Bus::open(config)?;
@@ -138,7 +138,7 @@ impl ClusterSide {
             replies: Vec::new(),
             awaiting_topology: Vec::new(),
         };
-        side.announce_cores(config, &SlotMap::even_over(*config.active_shards(shards).end(), shards));
+        side.announce_shard_endpoints(config, &SlotMap::even_over(*config.active_shards(shards).end(), shards));
         Ok(Some(Box::new(side)))
     }
 
@@ -146,7 +146,7 @@ impl ClusterSide {
         self.started.1 + self.started.0.elapsed().as_millis() as u64
     }
 
-    fn tell(&mut self, event: Event<'_>) {
+    fn send_event(&mut self, event: Event<'_>) {
         let now_ms = self.now_ms();
         self.machine.handle(event, now_ms);
     }
@@ -166,21 +166,21 @@ impl ClusterSide {
         self.machine.configure(&config, now_ms);
     }
 
-    pub(super) fn announce_cores(&mut self, config: &Config, slots: &SlotMap) {
+    pub(super) fn announce_shard_endpoints(&mut self, config: &Config, slots: &SlotMap) {
         if config.core_endpoints {
             let endpoint =
                 |core| Some(CoreEndpoint { port: config.core_port(core as u32)?, slots: slots.range_of(core) });
-            self.tell(Event::Cores((0..slots.shard_count()).filter_map(endpoint).collect()));
+            self.send_event(Event::Cores((0..slots.shard_count()).filter_map(endpoint).collect()));
         }
     }
 
     /// Starts handing the node's slots over. Returns false if the node has not joined the cluster yet.
     pub(super) fn leave(&mut self) -> bool {
-        self.loading.is_none().then(|| self.tell(Event::Leave)).is_some()
+        self.loading.is_none().then(|| self.send_event(Event::Leave)).is_some()
     }
 
     pub(super) fn stay(&mut self) {
-        self.tell(Event::Stay);
+        self.send_event(Event::Stay);
     }
 
     pub(super) fn role_changed(&mut self) {
@@ -188,7 +188,7 @@ impl ClusterSide {
     }
 
     pub(super) fn tend(&mut self, io: &mut ShardIo) {
-        self.bus.tend(io).into_iter().for_each(|event| self.tell(event));
+        self.bus.tend(io).into_iter().for_each(|event| self.send_event(event));
     }
 
     pub(super) fn describe(&self, status: &mut Status) {
@@ -202,7 +202,7 @@ impl ClusterSide {
             used.extend(slots.iter());
         }
         if let Some((_, used)) = self.loading.take_if(|(cores, _)| *cores == 0) {
-            self.tell(Event::Loaded(&used));
+            self.send_event(Event::Loaded(&used));
             self.file.watch(io, SAVED);
             self.bus.listen(io);
         }
@@ -230,7 +230,7 @@ impl ClusterSide {
     fn on_saved(&mut self) {
         self.note_changes();
         if let Some(is_saved) = self.file.take_result(self.now_ms()) {
-            self.tell(Event::Saved(is_saved));
+            self.send_event(Event::Saved(is_saved));
         }
     }
 
@@ -240,14 +240,14 @@ impl ClusterSide {
     }
 
     fn claim(&mut self, slots: &SlotSet, node_timeout_ms: u64) {
-        self.tell(Event::ClaimSlots(slots));
+        self.send_event(Event::ClaimSlots(slots));
         self.note_changes();
         // The source deletes its keys when it learns of the claim, so wait longer for the disk before announcing it.
         (self.hold_ms, self.is_claiming) = (self.hold_ms.max(node_timeout_ms / 4), true);
     }
 
     /// Sends the shards the next pending change: the topology first, then the role.
-    fn update_cores(&mut self, io: &mut ShardIo) {
+    fn update_shards(&mut self, io: &mut ShardIo) {
         if self.unconfirmed > 0 || (self.is_claiming && self.file.is_behind()) {
             return;
         }
@@ -305,7 +305,7 @@ impl ClusterSide {
 }
 
 /// Checks that the other directives are compatible with cluster mode.
-fn check(config: &Config) -> Result<(), &'static str> {
+fn check_config(config: &Config) -> Result<(), &'static str> {
     if config.sentinel.is_some() {
         Err("A Sentinel cannot be a node of a cluster: remove 'cluster-enabled yes'.")
     } else if config.replicaof.is_some() {
@@ -349,11 +349,11 @@ impl Replication {
         let state =
             ReplicationState { offset, primary_heard_ms, synced_offset, is_loading, is_link_down, is_primary_empty };
         if state != mem::replace(&mut cluster.replication, state) {
-            cluster.tell(Event::Replication(state));
+            cluster.send_event(Event::Replication(state));
         }
         let has_busy_script = self.shared.busy_scripts.load(Ordering::Relaxed) > 0;
         if has_busy_script != mem::replace(&mut cluster.has_busy_script, has_busy_script) {
-            cluster.tell(Event::BusyScript(has_busy_script));
+            cluster.send_event(Event::BusyScript(has_busy_script));
         }
         Some(cluster)
     }
@@ -366,7 +366,7 @@ impl Replication {
         } else if !cluster.bus.owns(&event) {
             return Some(event);
         } else if let Some(event) = cluster.bus.on_event(io, event) {
-            cluster.tell(event);
+            cluster.send_event(event);
         }
         None
     }
@@ -386,7 +386,7 @@ impl Replication {
             ClusterControl::UsedSlots(slots) => cluster.on_used_slots(io, &slots),
             ClusterControl::Sleep(duration) => std::thread::sleep(duration),
             ClusterControl::Publish(publications) => {
-                publications.into_iter().for_each(|publication| cluster.tell(Event::Publish(publication)));
+                publications.into_iter().for_each(|publication| cluster.send_event(Event::Publish(publication)));
             }
         }
     }
@@ -401,15 +401,15 @@ impl Replication {
         }
         // The barrier's notification can overtake another shard's last batch.
         if cluster.paused_at.take_if(|number| *number <= next_number).is_some() {
-            cluster.tell(Event::WritesPaused { offset });
+            cluster.send_event(Event::WritesPaused { offset });
         }
         let now_ms = cluster.now_ms();
         if cluster.machine.wakes_at() <= now_ms {
-            cluster.tell(Event::Woken);
+            cluster.send_event(Event::Woken);
         }
         cluster.note_changes();
         cluster.file.write(now_ms, || cluster.machine.nodes_conf());
-        cluster.update_cores(io);
+        cluster.update_shards(io);
         cluster.release_replies(io);
         let actions = cluster.take_due_actions(now_ms);
         let follows_primary = !cluster.is_changing_role && cluster.machine.has_primary_at(cluster.primary.as_ref());
@@ -427,7 +427,7 @@ impl Replication {
                 Action::Connect { link, host, port } => cluster.bus.connect(io, link, host, port),
                 Action::Send { link, bytes } => {
                     if let Some(event) = cluster.bus.send(io, link, &bytes) {
-                        cluster.tell(event);
+                        cluster.send_event(event);
                         io.tick_again();
                     }
                 }

@@ -88,7 +88,8 @@ impl Replication {
         }
         let offset = self.primary.machine.stream().offset();
         let signal = self.files.signal(io);
-        let start = |signal| AofWriter::start(self.files.previous_aof_thread.take(), signal, None, names(&self.config), offset);
+        let start =
+            |signal| AofWriter::start(self.files.previous_aof_thread.take(), signal, None, names(&self.config), offset);
         match signal.and_then(start) {
             Ok(log) => self.files.log = Some(log),
             Err(error) => warn!("The append-only file cannot be started: {error}"),

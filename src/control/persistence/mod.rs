@@ -8,12 +8,12 @@
 //! This module drives [`crate::persistence`], which decides when a save or sync is due and does the file I/O on
 //! threads. It connects that code to the journal, the snapshot and the shards.
 
-pub mod aof_waits;
-pub mod startup;
-pub mod flushall;
 mod aof;
+pub mod aof_waits;
+pub mod flushall;
 mod restore;
 mod saving;
+pub mod startup;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ use super::Replication;
 use crate::base::clock;
 use crate::commands::Error;
 use crate::config::Config;
-use crate::observe::persistence::{PersistenceStatus, AofStatus};
+use crate::observe::persistence::{AofStatus, PersistenceStatus};
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::aof_threads::Names;
 use crate::persistence::schedule::{self, Retry};
@@ -42,13 +42,13 @@ use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::node_state::DiskTrouble;
 use crate::shard::{Hold, Message, ShardIo, Shared};
 use crate::types::byte_text;
-use flushall::EmptySnapshots;
-pub use startup::{StartupFiles, find};
 use aof_waits::LogWait;
+use flushall::EmptySnapshots;
 use restore::Restore;
 pub(super) use saving::Failure;
 pub use saving::Saved;
 use saving::Saving;
+pub use startup::{StartupFiles, find};
 
 /// The token of the descriptor that signals completions from the file threads.
 pub const FILES: u32 = 18;
@@ -169,7 +169,8 @@ impl Files {
 
     /// CONFIG RESETSTAT.
     pub fn reset_stats(&mut self) {
-        self.stats = PersistenceStatus { saves: 0, rewrites: 0, rewrite_failures: 0, delayed_syncs: 0, ..self.stats.clone() };
+        self.stats =
+            PersistenceStatus { saves: 0, rewrites: 0, rewrite_failures: 0, delayed_syncs: 0, ..self.stats.clone() };
     }
 
     /// For INFO.

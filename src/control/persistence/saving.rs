@@ -17,12 +17,12 @@ use tracing::{info, warn};
 use super::{Purpose, Replication};
 use crate::base::clock;
 use crate::commands::Error;
+use crate::control::replication::primary::io::Cut;
 use crate::journal::stream::CutAt;
 use crate::persistence::append_only::manifest_name;
 use crate::persistence::schedule::Retry;
 use crate::persistence::{Destination, SnapshotFile, Syncs};
 use crate::rdb::StreamPosition;
-use crate::control::replication::primary::io::Cut;
 use crate::runtime::Worker;
 use crate::shard::ShardIo;
 use crate::shard::mesh::tasks::Answer;
@@ -324,7 +324,8 @@ impl Replication {
     pub(super) fn finish_save(&mut self, io: &mut ShardIo, result: Result<(), Failure>) {
         let Some(mut saving) = self.files.saving.take() else { return };
         saving.is_wanted.store(false, Ordering::Relaxed);
-        self.files.previous_save_thread = saving.file.take().map(Worker::end).or(self.files.previous_save_thread.take());
+        self.files.previous_save_thread =
+            saving.file.take().map(Worker::end).or(self.files.previous_save_thread.take());
         let took_s = saving.began.elapsed().as_secs();
         let now_s = clock::unix_ms() / 1000;
         let is_well = result.is_ok();

@@ -9,7 +9,7 @@
 
 use super::Keyspace;
 use super::entry::Entry;
-use super::hash::{Rng, KeyHash};
+use super::hash::{KeyHash, Rng};
 use super::segment::Segment;
 use super::table::{EntryPlace, Table};
 
@@ -397,7 +397,9 @@ fn pick_segment(table: &Table, rng: &mut Rng, scope: Scope) -> Option<u32> {
 fn sample<'a>(segment: &'a Segment, rng: &mut Rng, scope: Scope) -> impl Iterator<Item = usize> + 'a {
     let buckets = segment.len();
     let start = rng.below(buckets);
-    (start..buckets).chain(0..start).filter(move |bucket| segment.get(*bucket).is_some_and(|entry| scope.includes(entry)))
+    (start..buckets)
+        .chain(0..start)
+        .filter(move |bucket| segment.get(*bucket).is_some_and(|entry| scope.includes(entry)))
 }
 
 #[cfg(test)]

@@ -108,7 +108,8 @@ fn clocks_wrap() {
 fn the_counter_is_logarithmic() {
     let mut rng = Rng::new(1);
     let policy = policy(PolicyKind::AllKeysLfu);
-    let after = |hits: usize, rng: &mut Rng| (0..hits).fold(NEW_FREQUENCY, |counter, _| policy.increment_counter(counter, rng));
+    let after =
+        |hits: usize, rng: &mut Rng| (0..hits).fold(NEW_FREQUENCY, |counter, _| policy.increment_counter(counter, rng));
     // Redis documents 10, 18, 142 and 255 for 100, 1000, 100 000 and a million hits at factor 10.
     assert!((7..=13).contains(&after(100, &mut rng)));
     assert!((14..=22).contains(&after(1000, &mut rng)));

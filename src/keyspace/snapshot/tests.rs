@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::super::hash::Rng;
-use super::super::{Borrowed, Expiry, CollectionMut, NewStr, Value};
+use super::super::{Borrowed, CollectionMut, Expiry, NewStr, Value};
 use super::*;
 use crate::observe::digest::{Expires, value_digest};
 use crate::rdb::Records;

@@ -19,7 +19,7 @@ use super::arena::{Arena, CHUNK_CELLS};
 use super::directory::{Directory, Neighbour};
 use super::entry::Entry;
 use super::field_expiry::FieldExpiries;
-use super::hash::{Rng, Hasher, KeyHash, first_position, slot_at};
+use super::hash::{Hasher, KeyHash, Rng, first_position, slot_at};
 use super::prefetch;
 use super::segment::{NEVER, Segment, capped_expiry};
 use super::snapshot::SnapshotProgress;

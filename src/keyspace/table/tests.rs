@@ -1,6 +1,6 @@
 use super::*;
-use crate::types::rng::Rng;
 use crate::slots::{SLOTS, SlotHandover, SlotMap, slot_of};
+use crate::types::rng::Rng;
 use proptest::prelude::*;
 use std::time::Instant;
 

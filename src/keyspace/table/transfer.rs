@@ -123,7 +123,8 @@ impl Table {
         let mut number = self.directory.find(first);
         loop {
             let segment = self.segment(number);
-            let (start, end) = (self.clamp_position(first & !segment.free_bits()), self.clamp_position(first | segment.free_bits()));
+            let (start, end) =
+                (self.clamp_position(first & !segment.free_bits()), self.clamp_position(first | segment.free_bits()));
             if start == first && end <= last {
                 return (end == last && segment.len() == 0).then_some(number);
             }

@@ -3,7 +3,7 @@
 use super::KeyView;
 use crate::keyspace::entry::{EMBEDDED_BYTES, Entry, RAW};
 use crate::keyspace::eviction::Policy;
-use crate::types::value::{Expiry, Meta, NewCollection, NewStr, DetachedValue, Value};
+use crate::types::value::{DetachedValue, Expiry, Meta, NewCollection, NewStr, Value};
 
 impl KeyView<'_> {
     /// Removes the key and returns its value and expiry.

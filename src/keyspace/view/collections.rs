@@ -7,7 +7,7 @@ use crate::keyspace::entry::Entry;
 use crate::keyspace::expiry::ExpiryMode;
 use crate::keyspace::field_expiry::MAX_LAZY_EXPIRED_FIELDS;
 use crate::types::Collection;
-use crate::types::value::{CollectionRef, CollectionMut, NewCollection, ValueRef, WrongType};
+use crate::types::value::{CollectionMut, CollectionRef, NewCollection, ValueRef, WrongType};
 
 impl KeyView<'_> {
     /// Returns the collection at `key` for a read command. Counts a hit or miss, and updates the access clock.
@@ -44,7 +44,10 @@ impl KeyView<'_> {
     /// caller that modifies a full collection must call [`Self::changed`], and must remove the key if the collection
     /// becomes empty.
     #[inline]
-    pub fn collection_for_write<T: Collection>(&mut self, key: &[u8]) -> Result<Option<CollectionMut<'_, T>>, WrongType> {
+    pub fn collection_for_write<T: Collection>(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<CollectionMut<'_, T>>, WrongType> {
         let Some(place) = self.lookup(key) else { return Ok(None) };
         self.touch_at(place);
         let entry = self.table().entry(place);

@@ -6,11 +6,11 @@ mod collections;
 
 use claims::Home;
 
-use super::changes::{EventClass, ChangeKind};
+use super::changes::{ChangeKind, EventClass};
 use super::entry::Entry;
 use super::eviction::Policy;
 use super::expiry::{ExpiryMode, is_due, note_expired};
-use super::hash::{Rng, KeyHash};
+use super::hash::{KeyHash, Rng};
 use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueRef, WrongType};

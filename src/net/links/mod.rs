@@ -92,8 +92,13 @@ impl Links {
             Ok(address) => Stage::Connecting(vec![address].into_iter()),
             Err(_) => Stage::Resolving(Instant::now()),
         };
-        let mut link =
-            Link { target, stage, endpoints: Endpoints { peer: None, local: None }, unsent: Vec::new(), sending_bytes: 0 };
+        let mut link = Link {
+            target,
+            stage,
+            endpoints: Endpoints { peer: None, local: None },
+            unsent: Vec::new(),
+            sending_bytes: 0,
+        };
         if let Err(error) = link.set_transport(io, id) {
             link.fail(io, id, error);
         } else if matches!(link.stage, Stage::Connecting(_)) {

@@ -236,7 +236,13 @@ mod tests {
     #[test]
     fn commands_and_annotations_are_scanned() {
         let text = format!("#TS:5\r\n{SET}*1\r\n$5\r\nmulti\r\n{SET}#x\r\n*1\r\n$4\r\nEXEC\r\n");
-        let whole = |whole_bytes, line| Scan { valid_bytes: whole_bytes, line, end: End::Whole, is_torn: false, conversion: None };
+        let whole = |whole_bytes, line| Scan {
+            valid_bytes: whole_bytes,
+            line,
+            end: End::Whole,
+            is_torn: false,
+            conversion: None,
+        };
         assert_eq!(scan_text(&text, None), whole(text.len(), 23));
         assert_eq!(scan_text("", None), whole(0, 1));
     }

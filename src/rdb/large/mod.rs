@@ -81,7 +81,13 @@ pub fn is_large(object: &Object) -> bool {
 }
 
 impl LargeWriter {
-    pub fn new(key: &[u8], object: &Object, expire_at_ms: Option<u64>, access: Access, pieces: SplitMode) -> LargeWriter {
+    pub fn new(
+        key: &[u8],
+        object: &Object,
+        expire_at_ms: Option<u64>,
+        access: Access,
+        pieces: SplitMode,
+    ) -> LargeWriter {
         let mut head = Vec::new();
         write_head(&mut head, expire_at_ms, access);
         let object = object.clone();
@@ -89,7 +95,15 @@ impl LargeWriter {
             Object::Stream(_) => WriteCursor::Blocks(Some(Id::MIN)),
             Object::List(_) | Object::Set(_) | Object::Zset(_) | Object::Hash(_) => WriteCursor::At(0),
         };
-        LargeWriter { head, key: key.into(), object: Some(object), pieces, cursor: place, begun: false, scratch: Vec::new() }
+        LargeWriter {
+            head,
+            key: key.into(),
+            object: Some(object),
+            pieces,
+            cursor: place,
+            begun: false,
+            scratch: Vec::new(),
+        }
     }
 
     /// Appends a piece of about `budget` bytes.
@@ -100,7 +114,8 @@ impl LargeWriter {
         if !self.begun || parts {
             self.open_record(out, &object, parts);
         }
-        let more = if parts { self.write_part(out, &object, budget) } else { self.continue_record(out, &object, budget) };
+        let more =
+            if parts { self.write_part(out, &object, budget) } else { self.continue_record(out, &object, budget) };
         self.begun = true;
         if !more {
             lazy_free::free_later(Box::new(object));
@@ -276,13 +291,17 @@ pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Resul
             let mut fields = compact_hash::fields(bytes);
             fields.try_for_each(|field| {
                 let (mut name, mut value) = ([0; _], [0; _]);
-                reject_duplicate(hash.load(field.name.text(&mut name), field.value.text(&mut value), field.expire_at_ms))
+                reject_duplicate(hash.load(
+                    field.name.text(&mut name),
+                    field.value.text(&mut value),
+                    field.expire_at_ms,
+                ))
             })
         }
         (Object::Hash(hash), Value::Object(part)) => match &**part {
-            Object::Hash(part) => {
-                part.iter().try_for_each(|pair| reject_duplicate(hash.load(pair.field(), pair.value(), pair.expire_at_ms())))
-            }
+            Object::Hash(part) => part
+                .iter()
+                .try_for_each(|pair| reject_duplicate(hash.load(pair.field(), pair.value(), pair.expire_at_ms()))),
             _ => Err(Reason::OrphanPart),
         },
         (Object::Zset(zset), Value::Packed(Kind::Zset, bytes)) => {

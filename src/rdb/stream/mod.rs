@@ -15,7 +15,7 @@ mod tests;
 mod write;
 
 pub use read::{Flaw, read, skip};
-pub use write::{write, write_blocks, write_part, write_metadata};
+pub use write::{write, write_blocks, write_metadata, write_part};
 
 const LISTPACKS: u8 = 15;
 /// The type that Basalt writes.

@@ -389,7 +389,8 @@ impl Driver for Epoll {
     }
 
     fn watch(&mut self, token: u32, fd: RawFd) {
-        let watched = self.control(libc::EPOLL_CTL_ADD, fd, READABLE | EDGE_TRIGGERED, token_data(Source::Watched, token));
+        let watched =
+            self.control(libc::EPOLL_CTL_ADD, fd, READABLE | EDGE_TRIGGERED, token_data(Source::Watched, token));
         if let Err(error) = watched {
             self.fatal_error.get_or_insert(error);
         }

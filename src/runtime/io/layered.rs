@@ -5,7 +5,7 @@ use std::mem;
 use std::time::Instant;
 
 use super::driver::{Buffers, Completed, Driver};
-use super::{AnyDriver, Event, Io, SocketId, Pending, ask};
+use super::{AnyDriver, Event, Io, Pending, SocketId, ask};
 use crate::runtime::limits::{HANDSHAKE_TIME_A_TICK, WIRE_BYTES};
 use crate::runtime::socket::Receiving;
 use crate::runtime::transport::{Layer, Transport};

@@ -5,12 +5,12 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::thread;
 
+use crate::resp::Out;
 use crate::runtime::io::{Buffers, DriverKind, Io, SocketId};
 use crate::runtime::limits::{MAILBOX_MESSAGES, SEND_BYTES};
 use crate::runtime::mailbox;
 use crate::runtime::ring::Wait;
 use crate::runtime::testing::drivers;
-use crate::resp::Out;
 
 /// Returns an executor's end of a connection with a receive in flight, and the peer's end.
 fn receiving(kind: DriverKind) -> (Io<()>, Buffers, SocketId, UnixStream) {

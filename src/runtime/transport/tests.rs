@@ -10,10 +10,10 @@ use std::thread;
 use bytes::Bytes;
 use socket2::{Domain, Socket, Type};
 
+use crate::resp::Out;
 use crate::runtime::limits::SEALED_BYTES;
 use crate::runtime::testing::{TestExecutor, draws, drivers};
 use crate::runtime::{Event, Progress, SocketId, Transport};
-use crate::resp::Out;
 
 /// The kinds of records.
 const GREETING: u8 = 0;
@@ -386,7 +386,10 @@ fn a_peer_that_asks_and_does_not_read_loses_its_connection() {
 }
 
 /// Connects to a peer that runs `serve`, and returns the socket and the connect error.
-fn connect(lone: &mut TestExecutor, serve: impl FnOnce(Peer<TcpStream>) + Send + 'static) -> (SocketId, Option<io::Error>) {
+fn connect(
+    lone: &mut TestExecutor,
+    serve: impl FnOnce(Peer<TcpStream>) + Send + 'static,
+) -> (SocketId, Option<io::Error>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let server = thread::spawn(move || serve(Peer::new(listener.accept().expect("a connection").0)));

@@ -4,7 +4,7 @@ use super::optional_int;
 use crate::script::context::{Kind, STEP, charge, checkpoint, current};
 use crate::script::lua::*;
 use crate::script::sandbox::{check_writable, is_proxy, resolve_proxy};
-use crate::types::numbers::{parse_i64, as_integer};
+use crate::types::numbers::{as_integer, parse_i64};
 
 /// Lua's default for both parameters of the collector.
 const COLLECTOR_PERCENT: f64 = 200.0;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use super::{Engine, Event, Run, Source};
 use crate::commands::Error;
-use crate::resp::{RandomDraws, Out, OwnedArgs, Pool, Proto, Writer};
-use crate::types::rng::Rng;
+use crate::resp::{Out, OwnedArgs, Pool, Proto, RandomDraws, Writer};
 use crate::types::numbers::parse_u64;
+use crate::types::rng::Rng;
 
 const MAX_REPLY_BYTES: usize = 256 << 10;
 

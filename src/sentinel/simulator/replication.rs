@@ -83,7 +83,9 @@ impl Replication<'_> {
             _ if !accepts => node.upstream = Upstream::Down,
             _ if is_continued => node.adopt(&history),
             Upstream::Syncing { until_ms } if now_ms < until_ms => {}
-            Upstream::Syncing { .. } if !is_emptied || !node.guards_data || node.is_sync_forced || node.data.is_empty() => {
+            Upstream::Syncing { .. }
+                if !is_emptied || !node.guards_data || node.is_sync_forced || node.data.is_empty() =>
+            {
                 node.lose_data();
                 node.upstream =
                     Upstream::Loading { until_ms: now_ms + LOAD_MS, snapshot: source.data.clone(), history };

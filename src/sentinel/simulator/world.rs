@@ -405,8 +405,8 @@ impl World {
         let answered = machine.command(args, now_ms, &mut Writer::new(&mut out, Proto::Resp2));
         let is_saved = self.sentinels[sentinel].save();
         let machine = &self.sentinels[sentinel].machine;
-        let result =
-            answered.and_then(|answered| machine.finish_reply(answered, is_saved, &mut Writer::new(&mut out, Proto::Resp2)));
+        let result = answered
+            .and_then(|answered| machine.finish_reply(answered, is_saved, &mut Writer::new(&mut out, Proto::Resp2)));
         self.run_actions(sentinel);
         match result {
             Ok(()) => out.to_vec(),
@@ -606,7 +606,8 @@ impl World {
     /// Returns whether all connected Sentinels know all nodes, and agree on a running primary that the running nodes
     /// follow.
     pub fn has_converged(&self) -> bool {
-        let is_joined = |number: &usize| self.sentinels[*number].is_running && !self.cut.contains(&Host::Sentinel(*number));
+        let is_joined =
+            |number: &usize| self.sentinels[*number].is_running && !self.cut.contains(&Host::Sentinel(*number));
         let joined = || (0..self.sentinels.len()).filter(is_joined);
         let groups = || joined().map(|number| &self.sentinels[number].machine.groups[GROUP]);
         let Some(primary) = groups().next().map(|group| group.current_primary().address.clone()) else { return false };
@@ -631,7 +632,8 @@ impl World {
         for node in &self.nodes {
             let of = node.primary.as_ref().map(|primary| &primary.host);
             let (host, history) = (&node.address.host, node.history());
-            text += &format!("{host} runs {} follows {of:?} linked {} {history:?}\n", node.is_running, node.is_linked());
+            text +=
+                &format!("{host} runs {} follows {of:?} linked {} {history:?}\n", node.is_running, node.is_linked());
         }
         for watcher in &self.sentinels {
             let group = &watcher.machine.groups[GROUP];

@@ -16,12 +16,12 @@ use crate::net::{self, Endpoints, tls};
 use crate::resp::Out;
 use crate::runtime::{Event, SocketId};
 use crate::session::Session;
-use crate::session::client::{Client, Connection, Input, HeldBackOn, PauseReason};
+use crate::session::client::{Client, Connection, HeldBackOn, Input, PauseReason};
 use crate::shard::limits::{
     COALESCE_BYTES, COALESCE_MS, HANDSHAKE_TIMEOUT_MS, OUTBOX_BATCHES, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES,
     UNAUTHENTICATED_OUTPUT_BYTES,
 };
-use crate::shard::listeners::{self, LISTENER_SHARD, LISTENER_IN_PROCESS, LISTENER_UNIX};
+use crate::shard::listeners::{self, LISTENER_IN_PROCESS, LISTENER_SHARD, LISTENER_UNIX};
 use crate::shard::{Arrival, Message, Shard, ShardIo};
 use crate::types::lazy_free;
 
@@ -492,8 +492,11 @@ impl Shard {
     #[inline]
     fn awaits_rest_of_pipeline(&self, client: &Client) -> bool {
         let output = &client.output;
-        let is_more_coming =
-            if client.paused_by.any() { self.fairness.is_next(client.socket) } else { output.replies.awaits_key_command() };
+        let is_more_coming = if client.paused_by.any() {
+            self.fairness.is_next(client.socket)
+        } else {
+            output.replies.awaits_key_command()
+        };
         is_more_coming
             && output.ready.len() <= COALESCE_BYTES
             && output.pipeline_began_ms.is_some_and(|began| self.env.now_ms.abs_diff(began) < COALESCE_MS)
@@ -567,7 +570,8 @@ impl Shard {
         let mut unfinished = Vec::new();
         for Connection { input, client } in self.clients.sweep() {
             let silent_ms = now_ms.saturating_sub(client.traffic.active_ms);
-            let exempt = client.monitor || client.subscribed || client.paused_by.any() || client.session.modes.from_primary;
+            let exempt =
+                client.monitor || client.subscribed || client.paused_by.any() || client.session.modes.from_primary;
             let stuck = client.output.sending_bytes > 0 && now_ms.saturating_sub(client.output.sent_ms) > timeout_ms;
             if timeout_ms > 0 && (stuck || (silent_ms > timeout_ms && !exempt)) {
                 idle.push(client.socket);

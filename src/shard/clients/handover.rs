@@ -47,7 +47,11 @@ impl Shard {
     }
 
     /// Removes a connection and every reference to it on this shard.
-    pub(in crate::shard) fn remove_connection(&mut self, io: &mut ShardIo, socket: SocketId) -> Option<Box<Connection>> {
+    pub(in crate::shard) fn remove_connection(
+        &mut self,
+        io: &mut ShardIo,
+        socket: SocketId,
+    ) -> Option<Box<Connection>> {
         let mut connection = self.clients.remove(socket)?;
         self.end_waiting(io, &mut connection.client);
         if let Some(number) = connection.client.block.transaction {

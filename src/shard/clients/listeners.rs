@@ -14,7 +14,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::config::Config;
-use crate::net::{self, OwnListener, ListenError};
+use crate::net::{self, ListenError, OwnListener};
 use crate::runtime::SocketId;
 use crate::shard::ShardIo;
 

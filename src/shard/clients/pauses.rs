@@ -86,7 +86,9 @@ impl Shard {
         self.unpark();
         self.enforce_maxmemory();
         for socket in std::mem::take(&mut self.pauses.waiting) {
-            self.with_connection(socket, |shard, connection| shard.resume_client(&mut connection.client, PauseReason::PAUSE));
+            self.with_connection(socket, |shard, connection| {
+                shard.resume_client(&mut connection.client, PauseReason::PAUSE)
+            });
         }
     }
 
@@ -119,7 +121,12 @@ impl Shard {
 
     /// Parks the client and returns true if its command must wait for a pause to end. The command is then retried
     /// later.
-    pub(in crate::shard) fn waits_for_unpause(&mut self, client: &mut Client, id: CommandId, traits: CombinedFlags) -> bool {
+    pub(in crate::shard) fn waits_for_unpause(
+        &mut self,
+        client: &mut Client,
+        id: CommandId,
+        traits: CombinedFlags,
+    ) -> bool {
         let waits = self.is_command_paused(client, id, traits);
         if waits {
             self.pauses.hold(client);

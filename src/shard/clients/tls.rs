@@ -15,7 +15,8 @@ use crate::shard::{Shard, ShardIo};
 impl Shard {
     pub(super) fn begin_handshake(&mut self, io: &mut ShardIo, socket: SocketId) {
         let context = self
-            .env.config
+            .env
+            .config
             .tls
             .as_ref()
             .ok_or_else(|| io::Error::other("TLS is turned off (see 'tls-port' and 'tls-cluster')"));

@@ -17,12 +17,12 @@ use crate::resp::Args;
 use crate::session::Routing;
 use crate::session::batch::{Batch, Origin};
 use crate::session::client::{Client, PauseReason};
+use crate::shard::mesh::tasks;
 use crate::shard::pipeline::call::Call;
 use crate::shard::pipeline::dispatch::Step;
 use crate::shard::pipeline::lookahead::Known;
 use crate::shard::role::Role;
 use crate::shard::{Shard, ShardIo};
-use crate::shard::mesh::tasks;
 use crate::slots::{SlotSet, slot_of};
 use crate::transaction::checkout::for_each_claim;
 
@@ -43,7 +43,7 @@ pub struct ScriptSlots {
 }
 
 /// A command with its database.
-type Use<'a> = (CommandId, Args<'a>, usize);
+type Invocation<'a> = (CommandId, Args<'a>, usize);
 
 impl Shard {
     // On arrival
@@ -85,7 +85,8 @@ impl Shard {
         args: &Args<'_>,
         known: Known,
     ) -> Option<Step> {
-        if client.session.modes.from_primary || known.slot.is_some_and(|slot| self.is_replica_read(id, slot, client.routing))
+        if client.session.modes.from_primary
+            || known.slot.is_some_and(|slot| self.is_replica_read(id, slot, client.routing))
         {
             return None;
         }
@@ -97,7 +98,7 @@ impl Shard {
         if !slot.is_some_and(|slot| self.cluster.view.serves_all(slot)) {
             let (traits, view) = (self.traits(client, id, command, args), &self.cluster.view);
             if let Err(redirect) =
-                demand.and_then(|demand| view.judge(demand.with(traits), client.routing, &self.env.config))
+                demand.and_then(|demand| view.check_route(demand.with(traits), client.routing, &self.env.config))
             {
                 let error = self.redirection(redirect, client.routing);
                 return Some(self.reject_with_redirect(io, client, id, &error));
@@ -136,7 +137,7 @@ impl Shard {
         }
     }
 
-    fn check_command(&mut self, used: Use<'_>, routing: Routing) -> Outcome {
+    fn check_command(&mut self, used: Invocation<'_>, routing: Routing) -> Outcome {
         let command = self.env.commands.get(used.0);
         self.check(Demand::of(command, &used.1), routing, std::iter::once(used))?;
         sort::check_slots(command.name, &used.1)
@@ -157,7 +158,7 @@ impl Shard {
     }
 
     fn loss_of(&self, slot: u16) -> Option<Redirect> {
-        let owner = (!self.cluster.view.takes_writes(slot)).then(|| self.cluster.topology().owner(slot))?;
+        let owner = (!self.cluster.view.accepts_writes(slot)).then(|| self.cluster.topology().owner(slot))?;
         Some(owner.map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
     }
 
@@ -168,7 +169,7 @@ impl Shard {
 
     /// Returns the slot of a block's keys, if this node accepts writes to it.
     pub(in crate::shard) fn writable_slot(&self, batch: &Batch) -> Option<u16> {
-        self.demand_of_block(batch).ok()?.slot.filter(|slot| self.cluster.view.takes_writes(*slot))
+        self.demand_of_block(batch).ok()?.slot.filter(|slot| self.cluster.view.accepts_writes(*slot))
     }
 
     /// Checks a block that is about to run, on the shard that holds its keys.
@@ -199,7 +200,7 @@ impl Shard {
             Err(Redirect::Down)
         } else {
             let demand = Demand::of(self.env.commands.get(blocked.command), &blocked.args.args());
-            demand.and_then(|demand| view.judge(demand, client.routing, &self.env.config))
+            demand.and_then(|demand| view.check_route(demand, client.routing, &self.env.config))
         };
         served.map(drop).map_err(|redirect| self.redirection(redirect, client.routing))
     }
@@ -230,7 +231,7 @@ impl Shard {
     }
 
     /// Checks a command called by a script, on the shard that holds its keys.
-    pub(in crate::shard) fn check_script_call(&mut self, script: &mut ScriptSlots, used: Use<'_>) -> Outcome {
+    pub(in crate::shard) fn check_script_call(&mut self, script: &mut ScriptSlots, used: Invocation<'_>) -> Outcome {
         let command = self.env.commands.get(used.0);
         let slot = Demand::of(command, &used.1).and_then(|demand| {
             self.decide(&script.view, demand, script.routing, std::iter::once(used))?;
@@ -271,7 +272,7 @@ impl Shard {
         &mut self,
         demand: Result<Demand, Redirect>,
         routing: Routing,
-        uses: impl Iterator<Item = Use<'a>>,
+        uses: impl Iterator<Item = Invocation<'a>>,
     ) -> Outcome {
         let view = self.cluster.view.clone();
         let served = demand.and_then(|demand| self.decide(&view, demand, routing, uses));
@@ -283,16 +284,16 @@ impl Shard {
         view: &View,
         demand: Demand,
         routing: Routing,
-        uses: impl Iterator<Item = Use<'a>>,
+        uses: impl Iterator<Item = Invocation<'a>>,
     ) -> Result<(), Redirect> {
-        match (view.judge(demand, routing, &self.env.config)?, demand.slot) {
+        match (view.check_route(demand, routing, &self.env.config)?, demand.slot) {
             (Served::Always, _) | (_, None) => Ok(()),
-            (served, Some(slot)) => served.given(slot, &self.presence(slot, uses)),
+            (served, Some(slot)) => served.check_presence(slot, &self.presence(slot, uses)),
         }
     }
 
     #[cold]
-    fn presence<'a>(&mut self, slot: u16, uses: impl Iterator<Item = Use<'a>>) -> Presence {
+    fn presence<'a>(&mut self, slot: u16, uses: impl Iterator<Item = Invocation<'a>>) -> Presence {
         let (mut presence, mut first) = (Presence::default(), None);
         let space = self.data.keyspace_with(slot);
         for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(self.env.commands.get(*id))) {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::{NOT_ENABLED, drop_slots};
-use crate::cluster::migration::{Note, OUT_OF_MEMORY, Part, Wanted, Word, requests};
+use crate::cluster::migration::{Note, OUT_OF_MEMORY, Part, PartRequest, Subcommand, requests};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome, clipped};
 use crate::keyspace::ExpiryMode;
@@ -19,14 +19,14 @@ use crate::session::client::Client;
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Answer, Call, SHUTTING_DOWN, ask_control};
 use crate::shard::role::Role;
-use crate::shard::{send_to_control, Hold, Shard, ShardIo};
+use crate::shard::{Hold, Shard, ShardIo, send_to_control};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode};
 
 /// The delay before a shard retries work that it could not do.
 const RETRY: Duration = Duration::from_millis(1);
 /// How long imported commands wait for eviction to free memory. After that, only imported keys are assumed to remain.
-const EVICTION_PATIENCE: Duration = Duration::from_secs(1);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the importing slots are logged again, for replicas and files that have started since.
 const NOTE_INTERVAL_MS: u64 = 1000;
 
@@ -41,7 +41,7 @@ pub enum MigrationOrder {
     },
     Read {
         task: u64,
-        wanted: Wanted,
+        wanted: PartRequest,
     },
     Run {
         task: u64,
@@ -128,7 +128,7 @@ impl Shard {
         if name != "syncslots" || !self.env.config.cluster_enabled {
             return self.start_call(client, id, args, move |call| command(call, name));
         }
-        let error = match Word::parse(args.get(2)) {
+        let error = match Subcommand::parse(args.get(2)) {
             None if args.is(2, "establish") => {
                 match requests::establish(args, self.cluster.topology(), |slot| self.data.importing.contains(slot)) {
                     Ok(_) => return self.hand_over(client, args, Default::default()),
@@ -136,7 +136,7 @@ impl Shard {
                 }
             }
             // As in Valkey, there is no reply. No capabilities are defined.
-            Some(Word::Capa) => return,
+            Some(Subcommand::Capa) => return,
             Some(word) => Error::with(format!(
                 "ERR CLUSTER SYNCSLOTS {} should only be used by slot migration clients",
                 word.name()
@@ -180,7 +180,7 @@ impl Shard {
         }
     }
 
-    fn read_part(&mut self, io: &mut ShardIo, wanted: Wanted) -> Option<Box<Part>> {
+    fn read_part(&mut self, io: &mut ShardIo, wanted: PartRequest) -> Option<Box<Part>> {
         self.close_log(io);
         let (keyspace, number) = (&self.data.keyspace, self.env.shared.sequencer.next());
         keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
@@ -197,7 +197,7 @@ impl Shard {
         }
         if self.is_memory_full() {
             let since = full_since.unwrap_or_else(Instant::now);
-            return if since.elapsed() < EVICTION_PATIENCE {
+            return if since.elapsed() < EVICTION_TIMEOUT {
                 Err((batch, Some(since)))
             } else {
                 Ok(Err(OUT_OF_MEMORY.to_owned()))

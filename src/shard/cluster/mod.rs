@@ -54,7 +54,9 @@ impl Shard {
         self.lock_for_removal();
         self.release_awaiting_role();
         if !before.has_same_slots(&self.cluster.view) {
-            self.metrics.slots.reset_where(|slot| before.is_of_shard(slot) != self.cluster.view.is_of_shard(slot));
+            self.metrics.slots.reset_where(|slot| {
+                before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
+            });
             self.redirect_blocked(io);
             self.end_lost_subscriptions(io, &before);
         }
@@ -62,13 +64,15 @@ impl Shard {
 
     /// Whether the slot belongs to this node or its primary. Always true outside cluster mode.
     pub(super) fn serves_slot(&self, slot: u16) -> bool {
-        !self.env.config.cluster_enabled || self.cluster.view.is_of_shard(slot)
+        !self.env.config.cluster_enabled || self.cluster.view.is_owned_by_self_or_primary(slot)
     }
 
     /// Resumes the clients that waited for the role and the topology to agree. Called when either changes.
     pub(super) fn release_awaiting_role(&mut self) {
         for socket in std::mem::take(&mut self.cluster.awaiting_role) {
-            self.with_connection(socket, |shard, connection| shard.resume_client(&mut connection.client, PauseReason::PAUSE));
+            self.with_connection(socket, |shard, connection| {
+                shard.resume_client(&mut connection.client, PauseReason::PAUSE)
+            });
         }
     }
 }

@@ -18,8 +18,8 @@ use crate::cluster::Publication;
 use crate::pubsub::Kind;
 use crate::runtime::REPLICATION;
 use crate::shard::control::{ClusterControl, Control};
-use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, UNDELIVERED_BUS_BYTES, MAX_BUS_MESSAGES_IN_FLIGHT};
-use crate::shard::{send_to_control, Notice, Shard, ShardIo};
+use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, MAX_BUS_MESSAGES_IN_FLIGHT, UNDELIVERED_BUS_BYTES};
+use crate::shard::{Notice, Shard, ShardIo, send_to_control};
 use crate::slots::slot_of;
 
 /// The messages published in this tick.
@@ -111,7 +111,10 @@ impl Shard {
     /// ends none.
     pub(super) fn end_lost_subscriptions(&mut self, io: &mut ShardIo, before: &View) {
         let now = &self.cluster.view;
-        let is_lost = |slot| !now.is_of_shard(slot) && (before.is_of_shard(slot) || !now.takes_writes(slot));
+        let is_lost = |slot| {
+            !now.is_owned_by_self_or_primary(slot)
+                && (before.is_owned_by_self_or_primary(slot) || !now.accepts_writes(slot))
+        };
         let names = self.pubsub.registry.names(Kind::ShardChannel);
         let lost: Vec<Bytes> = names.filter(|name| is_lost(slot_of(name))).cloned().collect();
         self.close_shard_channels(io, &lost);

@@ -22,8 +22,8 @@ use crate::keyspace::EventClass;
 use crate::resp::Out;
 use crate::runtime::Core;
 use crate::runtime::task::Sender;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_task};
 use crate::shard::limits::KEYS_REMOVED_PER_STEP;
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_task};
 use crate::shard::role::Role;
 use crate::shard::transactions::cross_shard::Waiter;
 use crate::shard::{Hold, Shard, ShardIo};
@@ -31,7 +31,7 @@ use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
 /// The cost of looking up a slot's keys, measured in removed keys.
-const KEYS_A_LOOK: usize = 8;
+const KEYS_PER_LOOKUP: usize = 8;
 
 /// How often a removal is announced again, for replicas that have reconnected since.
 const ANNOUNCE_INTERVAL_MS: u64 = 200;
@@ -235,7 +235,7 @@ impl Shard {
 
     /// Returns the pending slots that clients may write to.
     fn returned_slots(&self) -> impl Iterator<Item = u16> {
-        self.cluster.removal.pending.iter().filter(|slot| self.cluster.view.takes_writes(*slot))
+        self.cluster.removal.pending.iter().filter(|slot| self.cluster.view.accepts_writes(*slot))
     }
 
     fn removal_step(&mut self, io: &mut ShardIo) {
@@ -244,7 +244,7 @@ impl Shard {
         self.cluster.removal.pending = if self.key_count() > 0 { own } else { SlotSet::default() };
         let next = self.returned_slots().chain(self.cluster.removal.pending.iter());
         let mut budget = KEYS_REMOVED_PER_STEP;
-        for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_A_LOOK).collect::<Vec<_>>() {
+        for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP).collect::<Vec<_>>() {
             let keys = self.remove_from_slot(slot, budget);
             self.log_deletions(&keys);
             self.cluster.removal.removed_keys += keys.len();

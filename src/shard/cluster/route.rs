@@ -42,7 +42,7 @@ pub struct Presence {
 }
 
 impl Served {
-    pub fn given(self, slot: u16, keys: &Presence) -> Result<(), Redirect> {
+    pub fn check_presence(self, slot: u16, keys: &Presence) -> Result<(), Redirect> {
         match self {
             Served::Migrating(_) | Served::Importing if keys.crosses_databases => Err(Redirect::TryAgain),
             Served::Migrating(_) if keys.any_missing && keys.any_present => Err(Redirect::TryAgain),
@@ -123,7 +123,7 @@ impl View {
         let mut view = View { is_replica: topology.primary.is_some(), topology, stable: SlotSet::default() };
         let Topology { migrating, importing, is_down, .. } = &*view.topology;
         if !is_down {
-            view.stable = (0..SLOTS).filter(|slot| view.is_of_shard(*slot)).collect();
+            view.stable = (0..SLOTS).filter(|slot| view.is_owned_by_self_or_primary(*slot)).collect();
             migrating.keys().chain(importing.keys()).for_each(|slot| view.stable.remove(*slot));
         }
         view
@@ -146,12 +146,12 @@ impl View {
     }
 
     /// Whether the slot belongs to this node or its primary.
-    pub fn is_of_shard(&self, slot: u16) -> bool {
+    pub fn is_owned_by_self_or_primary(&self, slot: u16) -> bool {
         self.topology.owner(slot) == Some(self.topology.primary.unwrap_or(Topology::MYSELF))
     }
 
     /// Whether any client may write to this slot here, while the cluster is up.
-    pub fn takes_writes(&self, slot: u16) -> bool {
+    pub fn accepts_writes(&self, slot: u16) -> bool {
         self.is_mine(slot) || !self.is_replica && self.topology.importing.contains_key(&slot)
     }
 
@@ -162,7 +162,7 @@ impl View {
     }
 
     /// Makes all routing decisions that do not depend on which keys are present.
-    pub fn judge(&self, demand: Demand, routing: Routing, config: &Config) -> Result<Served, Redirect> {
+    pub fn check_route(&self, demand: Demand, routing: Routing, config: &Config) -> Result<Served, Redirect> {
         let Some(slot) = demand.slot.filter(|slot| !self.serves_all(*slot)) else { return Ok(Served::Always) };
         let topology = &*self.topology;
         let owner = topology.owner(slot).ok_or(Redirect::Unassigned)?;
@@ -183,7 +183,7 @@ impl View {
         if self.is_replica && (demand.writes() || !(is_pubsub || routing.has(Routing::READ_ONLY))) {
             return Err(Redirect::Moved(slot, owner));
         }
-        if self.is_of_shard(slot) {
+        if self.is_owned_by_self_or_primary(slot) {
             return Ok(topology.migrating.get(&slot).map_or(Served::Always, |target| Served::Migrating(*target)));
         }
         let asks = routing.has(Routing::ASKING) || demand.all_have(Flags::ASKING);
@@ -252,6 +252,7 @@ fn port(node: &Endpoint, slot: u16, routing: Routing) -> u16 {
     let uses_tls = routing.has(Routing::TLS);
     let (for_clients, port) =
         if uses_tls { (node.client_tls_port, node.tls_port) } else { (node.client_port, node.port) };
-    let core = node.core_endpoints.iter().find(|core| node.core_endpoints_use_tls == uses_tls && core.slots.contains(&slot));
+    let core =
+        node.core_endpoints.iter().find(|core| node.core_endpoints_use_tls == uses_tls && core.slots.contains(&slot));
     core.map_or(if for_clients == 0 { port } else { for_clients }, |core| core.port)
 }

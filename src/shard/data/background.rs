@@ -75,7 +75,8 @@ async fn run_periodic_work(core: Rc<Core<Shard>>) {
         let share = interval * (EXPIRE_PERCENT + 2 * (effort - 1)) / 100;
         let started = Instant::now();
         loop {
-            let more = core.with(|shard, io| shard.expire_some(io, clock::unix_ms(), EXPIRE_PER_TURN * effort as usize));
+            let more =
+                core.with(|shard, io| shard.expire_some(io, clock::unix_ms(), EXPIRE_PER_TURN * effort as usize));
             if !more {
                 break;
             }

@@ -166,8 +166,9 @@ impl Shard {
     #[cold]
     pub(in crate::shard) fn has_filled_memory(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
-        let waits =
-            grown > OVERSHOOT_BYTES as i64 && self.env.commands.get(next).flags.has(Flags::DENYOOM) && self.is_memory_full();
+        let waits = grown > OVERSHOOT_BYTES as i64
+            && self.env.commands.get(next).flags.has(Flags::DENYOOM)
+            && self.is_memory_full();
         if waits {
             self.start_evicting();
         }

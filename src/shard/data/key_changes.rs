@@ -3,10 +3,10 @@
 //! While any hook is active, the keyspace records each change. The records are processed in order after the command
 //! that made them.
 
+use crate::keyspace::{Change, ChangeKind, Changes, EventClass};
+use crate::runtime::{ExecutorId, SocketId};
 use crate::shard::push::tracking::Cause;
 use crate::shard::{Shard, ShardIo};
-use crate::keyspace::{Change, Changes, EventClass, ChangeKind};
-use crate::runtime::{ExecutorId, SocketId};
 use crate::tracking::Place;
 use crate::transaction::checkout::CheckOut;
 

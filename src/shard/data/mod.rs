@@ -4,10 +4,10 @@
 //! - A command touches only this shard's keys and the keys checked out for it.
 //! - A command's changes are in the log when it returns.
 
-pub mod key_changes;
 pub mod background;
 pub mod eviction;
 pub mod fsync_gate;
+pub mod key_changes;
 pub mod loading;
 pub mod own_expiries;
 pub mod snapshot;
@@ -17,9 +17,9 @@ use std::ops::Range;
 
 use tracing::error;
 
-use super::pipeline::call::{Call, Route};
 use super::limits::MAX_STRING_BYTES;
 use super::migration::Importing;
+use super::pipeline::call::{Call, Route};
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
 use crate::commands::{Ctx, Error, Outcome};

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use crate::resp::Args;
-use crate::shard::pipeline::call::Call;
 use crate::shard::limits::OWN_EXPIRIES;
+use crate::shard::pipeline::call::Call;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::transaction::checkout::{for_each_claim, lock_key};
 use crate::transaction::locks::Mode;

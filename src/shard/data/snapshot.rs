@@ -25,7 +25,7 @@ use crate::rdb::{Compression, SplitMode};
 use crate::runtime::task::{Receiver, Sender};
 use crate::runtime::{Core, REPLICATION};
 use crate::shard::control::Control;
-use crate::shard::{send_to_control, Message, Shard, ShardIo};
+use crate::shard::{Message, Shard, ShardIo, send_to_control};
 use crate::snapshot::{Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
@@ -120,7 +120,9 @@ impl Shard {
         }
         self.end_snapshot();
         let (compression, pieces, encoder) = match format {
-            SnapshotFormat::Rdb => (Compression::from_directive(self.env.config.rdbcompression), SplitMode::Whole, None),
+            SnapshotFormat::Rdb => {
+                (Compression::from_directive(self.env.config.rdbcompression), SplitMode::Whole, None)
+            }
             SnapshotFormat::Frames => (Compression::None, SplitMode::Parts, Some(FrameEncoder::new())),
         };
         self.data.keyspace.begin_snapshot(compression, pieces, &self.data.policy, self.env.now_ms);
@@ -249,7 +251,8 @@ impl Shard {
             return;
         }
         let queued = self.data.keyspace.queued_bytes();
-        let limit = self.env.config.client_output_buffer_limit.replica.hard_bytes / self.env.shared.active_shards() as u64;
+        let limit =
+            self.env.config.client_output_buffer_limit.replica.hard_bytes / self.env.shared.active_shards() as u64;
         if limit > 0 && queued as u64 > limit {
             self.abandon_snapshot(io);
         } else if self.snapshot_holds_writers() {

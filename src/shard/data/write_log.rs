@@ -136,7 +136,8 @@ impl Shard {
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
     pub(in crate::shard) fn is_log_behind(&mut self) -> bool {
         if self.gates.log_backpressure {
-            self.gates.log_backpressure = self.env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
+            self.gates.log_backpressure =
+                self.env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
         }
         self.gates.log_backpressure
     }

@@ -1,13 +1,6 @@
 //! Remote execution: batches of commands that go to other shards or wait for locks, and the replies that come back.
 
-use crate::shard::pipeline::call::{Call, Route};
-use crate::shard::pipeline::dispatch::Step;
 use super::held_back::{HeldBack, Queue, Unread};
-use crate::shard::data::key_changes::Author;
-use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, HEAVY_BATCHES_WAITING, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES, MAX_PENDING_REPLIES, MAX_IN_FLIGHT_BYTES, MAX_ANSWERS_IN_FLIGHT};
-use crate::shard::transactions::cross_shard::Waiter;
-use crate::shard::{Message, Notice, Shard, ShardIo};
-use crate::shard::pipeline::lookahead;
 use crate::commands::Handler;
 use crate::journal::log::LogBlock;
 use crate::keyspace::KeyHash;
@@ -15,6 +8,16 @@ use crate::resp::{Args, Mark, Out};
 use crate::runtime::REPLICATION;
 use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, HeldBackOn, PauseReason};
+use crate::shard::data::key_changes::Author;
+use crate::shard::limits::{
+    BATCH_BYTES, BATCH_COMMANDS, HEAVY_BATCHES_WAITING, MAX_ANSWERS_IN_FLIGHT, MAX_IN_FLIGHT_BYTES,
+    MAX_PENDING_REPLIES, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES,
+};
+use crate::shard::pipeline::call::{Call, Route};
+use crate::shard::pipeline::dispatch::Step;
+use crate::shard::pipeline::lookahead;
+use crate::shard::transactions::cross_shard::Waiter;
+use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
@@ -80,7 +83,13 @@ impl Batches {
 
 impl Shard {
     /// Runs a command with keys on several shards, by checking the keys out to this shard.
-    pub(in crate::shard) fn execute_cross_shard(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> Step {
+    pub(in crate::shard) fn execute_cross_shard(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) -> Step {
         if !client.output.replies.is_empty() {
             client.paused_by.add(PauseReason::BARRIER);
             return Step::Wait;
@@ -93,7 +102,13 @@ impl Shard {
     }
 
     /// Creates a batch of one command.
-    pub(in crate::shard) fn batch_of(&mut self, client: &Client, call: &Call, sequence: u32, args: &Args<'_>) -> Box<Batch> {
+    pub(in crate::shard) fn batch_of(
+        &mut self,
+        client: &Client,
+        call: &Call,
+        sequence: u32,
+        args: &Args<'_>,
+    ) -> Box<Batch> {
         let origin = origin_of(client, call, sequence);
         let mut batch = self.batches.take();
         batch.push(origin, call.id, args, None);
@@ -353,7 +368,8 @@ impl Shard {
         };
         let before = std::mem::replace(&mut client.output.held_back, kept);
         let (here, socket) = (self.env.id, client.socket);
-        for shard in (0..self.env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard)) {
+        for shard in (0..self.env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard))
+        {
             self.notify(
                 io,
                 shard,
@@ -404,7 +420,11 @@ impl Shard {
 
     /// Takes the next held-back batch that is due. Returns `None` under backpressure.
     fn next_held_back(&mut self, io: &ShardIo, is_due: impl Fn(&Queue) -> bool) -> Option<(usize, Box<Batch>)> {
-        if !self.batches.has_held_back() || self.is_outbox_full(io) || self.gates.log_backpressure || self.is_memory_full() {
+        if !self.batches.has_held_back()
+            || self.is_outbox_full(io)
+            || self.gates.log_backpressure
+            || self.is_memory_full()
+        {
             return None;
         }
         self.batches.held_back.take_next(|queue| is_due(queue) && has_room_for_answers(io, queue))

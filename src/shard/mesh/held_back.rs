@@ -99,7 +99,12 @@ impl HeldBack {
     fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut Queue {
         let found = self.queues().position(|queue| queue.from == from);
         let at = found.unwrap_or_else(|| {
-            self.queues.push_back(Queue { from, batches: std::mem::take(&mut self.spare), light: 0, has_remainder: false });
+            self.queues.push_back(Queue {
+                from,
+                batches: std::mem::take(&mut self.spare),
+                light: 0,
+                has_remainder: false,
+            });
             self.queues.len() - 1
         });
         self.queues[at].light += usize::from(!batch.is_heavy());

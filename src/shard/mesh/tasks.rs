@@ -10,13 +10,7 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::rc::Rc;
 
-use crate::shard::barrier::NO_CLIENT;
-use crate::shard::rebalance::client_moves::hold_moves;
-use crate::shard::control::Control;
-use crate::shard::data::key_changes::Author;
 use super::message::Job;
-use crate::shard::transactions::cross_shard::Work;
-use crate::shard::{send_to_control, Message, Shard, ShardIo};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
@@ -30,6 +24,12 @@ use crate::runtime::{Core, SocketId};
 use crate::session::Routing;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
+use crate::shard::barrier::NO_CLIENT;
+use crate::shard::control::Control;
+use crate::shard::data::key_changes::Author;
+use crate::shard::rebalance::client_moves::hold_moves;
+use crate::shard::transactions::cross_shard::Work;
+use crate::shard::{Message, Shard, ShardIo, send_to_control};
 use crate::slots::SlotMap;
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::{Claims, Mode};
@@ -65,7 +65,13 @@ pub struct Call {
 
 impl Call {
     /// Creates a call for a script that holds the whole-node lock.
-    pub(in crate::shard) fn of_script(core: Rc<Core<Shard>>, args: &Args<'_>, from: usize, origin: Origin, now_ms: u64) -> Call {
+    pub(in crate::shard) fn of_script(
+        core: Rc<Core<Shard>>,
+        args: &Args<'_>,
+        from: usize,
+        origin: Origin,
+        now_ms: u64,
+    ) -> Call {
         Call {
             core,
             args: args.to_owned(),
@@ -404,7 +410,11 @@ impl Shard {
             socket: client.socket,
             sender: (self.env.id, client.socket),
             locked: client.session.modes.in_block,
-            traits: if client.session.modes.from_primary { CombinedFlags::default() } else { CombinedFlags::of(self.env.commands.get(id)) },
+            traits: if client.session.modes.from_primary {
+                CombinedFlags::default()
+            } else {
+                CombinedFlags::of(self.env.commands.get(id))
+            },
             is_routed: Cell::new(false),
             script_now_ms: None,
             script_log: Cell::new(None),
@@ -417,7 +427,13 @@ impl Shard {
     }
 
     /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
-    pub(in crate::shard) fn record_call(&mut self, call: &Call, id: CommandId, outcome: &Result<Out, Error>, started: u64) -> u64 {
+    pub(in crate::shard) fn record_call(
+        &mut self,
+        call: &Call,
+        id: CommandId,
+        outcome: &Result<Out, Error>,
+        started: u64,
+    ) -> u64 {
         self.slot_moves.routed_calls -= usize::from(call.is_routed.get());
         let nanoseconds = self.metrics.nanoseconds_since(started);
         let result = if outcome.is_ok() { CallResult::Ok } else { CallResult::Failed };

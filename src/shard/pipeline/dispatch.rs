@@ -3,9 +3,7 @@
 //! Checks that apply only in rare states are in `gates.rs`. Execution on another shard is in `remote.rs`.
 
 use super::call::{Call, Route};
-use crate::shard::limits::{COMMANDS_A_TURN, MAX_STRING_BYTES, OUTPUT_A_TURN_BYTES};
 use super::lookahead::{Known, Lookahead};
-use crate::shard::{Shard, ShardIo};
 use crate::base::clock;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::{CommandId, Commands};
@@ -18,6 +16,8 @@ use crate::resp::parser::{Limits, Parsed};
 use crate::resp::{Args, Out, Writer};
 use crate::session::batch::Response;
 use crate::session::client::{Client, Connection, Input, PauseReason};
+use crate::shard::limits::{COMMANDS_A_TURN, MAX_STRING_BYTES, OUTPUT_A_TURN_BYTES};
+use crate::shard::{Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
 
@@ -278,7 +278,11 @@ impl Shard {
     fn request_limits(&self, client: &Client) -> Limits {
         Limits {
             // Accept any length that the primary has accepted.
-            max_bulk_bytes: if client.session.modes.from_primary { MAX_STRING_BYTES } else { self.env.config.max_bulk_bytes() },
+            max_bulk_bytes: if client.session.modes.from_primary {
+                MAX_STRING_BYTES
+            } else {
+                self.env.config.max_bulk_bytes()
+            },
             max_inline_bytes: self.env.config.proto_inline_max_size as usize,
             authenticated: client.session.is_authenticated(),
             ..Limits::default()
@@ -385,7 +389,9 @@ impl Shard {
         slot: Option<u16>,
     ) -> Step {
         match self.place(call.id, args, slot) {
-            Location::Here if self.gates.locks && !self.are_keys_unlocked(call.id, args) => self.defer_here(client, call, args),
+            Location::Here if self.gates.locks && !self.are_keys_unlocked(call.id, args) => {
+                self.defer_here(client, call, args)
+            }
             Location::Here => self.execute_here(io, client, call, args),
             Location::There(shard) => self.execute_there(io, client, call, shard, args, slot),
             Location::Many => return self.execute_cross_shard(io, client, call, args),
@@ -442,14 +448,26 @@ impl Shard {
     }
 
     #[inline]
-    pub(in crate::shard) fn execute_here(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) {
+    pub(in crate::shard) fn execute_here(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) {
         let response = self.run_here(io, client, call, args);
         self.record_run(client, call.id, args, &response);
     }
 
     /// Runs a command on the client's shard, then the key-change hooks.
     #[inline(always)]
-    pub(in crate::shard) fn run_here(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> Response {
+    pub(in crate::shard) fn run_here(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) -> Response {
         let response = if client.output.replies.is_empty() {
             self.clients.ensure_output_buffer(client);
             self.run_handler(call, args, &mut client.output.ready)
@@ -524,7 +542,13 @@ impl Shard {
 
     /// Records statistics for a command that ran on the client's shard, and schedules its reply for sending.
     #[inline(always)]
-    pub(in crate::shard) fn record_run(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>, response: &Response) {
+    pub(in crate::shard) fn record_run(
+        &mut self,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        response: &Response,
+    ) {
         self.metrics.record(id, response);
         if self.metrics.observes(response.nanoseconds) {
             self.observe(client, id, args, response.nanoseconds, response.reply_bytes as usize);
@@ -541,7 +565,11 @@ impl Shard {
     // Replies
 
     /// Writes the reply of a command that ran on the client's own shard. Returns false if the reply is an error.
-    pub(in crate::shard) fn reply(&mut self, client: &mut Client, write: impl FnOnce(&mut Writer<'_>) -> Outcome) -> bool {
+    pub(in crate::shard) fn reply(
+        &mut self,
+        client: &mut Client,
+        write: impl FnOnce(&mut Writer<'_>) -> Outcome,
+    ) -> bool {
         let proto = client.session.proto;
         let mut failure = None;
         let run = |out: &mut Out| {

@@ -13,11 +13,11 @@
 
 use std::collections::VecDeque;
 
-use crate::shard::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
-use crate::shard::{Shard, ShardIo};
 use crate::base::clock;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
+use crate::shard::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
+use crate::shard::{Shard, ShardIo};
 
 /// Number of waiting heavy clients and batches at which they get as much time as all other work. Fewer get
 /// proportionally less.

@@ -6,12 +6,12 @@
 //!   parser.
 //! - Parsing ahead has no side effects. Commands that were parsed but not executed are parsed again later.
 
-use crate::shard::Shard;
 use super::call::Route;
 use crate::commands::lookup::CommandId;
 use crate::keyspace::KeyHash;
 use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
+use crate::shard::Shard;
 use crate::slots;
 
 /// Commands parsed at once: enough to overlap the misses, few enough that their cache lines stay in L1.

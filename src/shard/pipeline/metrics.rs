@@ -6,8 +6,6 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::shard::limits::{HEAT_SAMPLES, MAX_PERIODS_PER_SAMPLE, SAMPLE_PERIOD_US};
-use crate::shard::{Shard, Shared};
 use crate::base::clock::{self, TickRate};
 use crate::base::sys::CpuTime;
 use crate::commands::lookup::CommandId;
@@ -22,6 +20,8 @@ use crate::observe::stats::{LatencyTracking, ShardStats};
 use crate::resp::Args;
 use crate::session::batch::Response;
 use crate::session::client::Client;
+use crate::shard::limits::{HEAT_SAMPLES, MAX_PERIODS_PER_SAMPLE, SAMPLE_PERIOD_US};
+use crate::shard::{Shard, Shared};
 use crate::slots::slot_of;
 
 const SAMPLE_PERIOD_NANOSECONDS: i64 = SAMPLE_PERIOD_US as i64 * 1000;

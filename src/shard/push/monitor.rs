@@ -35,7 +35,13 @@ impl Monitors {
 }
 
 impl Shard {
-    pub(in crate::shard) fn start_monitor(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
+    pub(in crate::shard) fn start_monitor(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+    ) {
         if client.session.modes.in_block {
             let refused = Error::text("ERR MONITOR isn't allowed for DENY BLOCKING client");
             return self.answer(client, id, args, |_, _, _| Err(refused));

@@ -332,7 +332,8 @@ impl Shard {
             client.output.replies.add_request_bytes(args.get(2).len());
             let waiting = PendingPublish { socket: client.socket, sequence, receivers, pending_shards: 0 };
             let ticket = self.pubsub.waiting.insert(waiting);
-            self.pubsub.waiting[ticket].pending_shards = self.publish_elsewhere(io, kind, channel, payload, Some(ticket));
+            self.pubsub.waiting[ticket].pending_shards =
+                self.publish_elsewhere(io, kind, channel, payload, Some(ticket));
             self.apply_backpressure(io, client);
             self.finish_publish(client, id, args, started, None);
         } else {

@@ -16,17 +16,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, TryRecvError};
 
-use crate::shard::control::Control;
-use crate::shard::mesh::tasks::{ask, ask_control};
-use crate::shard::limits::THREAD_POLL;
-use crate::shard::role::Role;
-use crate::shard::{Hold, Message, Notice, Shard, ShardIo};
 use crate::acl;
 use crate::base::random::random_u64;
 use crate::config::{Config, PrimaryAddress};
 use crate::observe::hotkeys::HotKeys;
 use crate::pubsub::{Change, Kind};
 use crate::runtime::{Core, Executors, Links, Members};
+use crate::shard::control::Control;
+use crate::shard::limits::THREAD_POLL;
+use crate::shard::mesh::tasks::{ask, ask_control};
+use crate::shard::role::Role;
+use crate::shard::{Hold, Message, Notice, Shard, ShardIo};
 use crate::slots::{SlotMap, SlotSet, Topology};
 use crate::tracking::Mode;
 

@@ -16,14 +16,9 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 
-use crate::shard::mesh::tasks::{ask, on_all};
-use crate::shard::limits::CLIENTS_WEIGHED_PER_ROUND;
 use super::cpu_gauge::CpuGauge;
-use crate::shard::role::Role;
 use super::slot_moves::{Need, add_shards, find_large_slots, move_slots};
-use crate::shard::{Shard, ShardIo, Shared};
-use crate::shard::server::reconfigure;
-use crate::balance::{Balancer, LoadMetrics, Decision, Sample, WARM};
+use crate::balance::{Balancer, Decision, LoadMetrics, Sample, WARM};
 use crate::base::random::random_u64;
 use crate::base::sys;
 use crate::commands::{Error, Outcome};
@@ -32,6 +27,11 @@ use crate::observe::info::BalanceInfo;
 use crate::observe::stats::Counters;
 use crate::runtime::Core;
 use crate::session::client::{Connection, PauseReason};
+use crate::shard::limits::CLIENTS_WEIGHED_PER_ROUND;
+use crate::shard::mesh::tasks::{ask, on_all};
+use crate::shard::role::Role;
+use crate::shard::server::reconfigure;
+use crate::shard::{Shard, ShardIo, Shared};
 use crate::slots::{SLOTS, SlotMap};
 
 const ROUND: Duration = Duration::from_millis(100);
@@ -330,7 +330,9 @@ impl Driver {
             decision.active = decision.active.max(needed);
             decision.slots = self.balancer.plan(decision.active, self.shards());
         }
-        if decision.active == self.shared.active_shards() && self.core.with(|shard, _| shard.env.slots == decision.slots) {
+        if decision.active == self.shared.active_shards()
+            && self.core.with(|shard, _| shard.env.slots == decision.slots)
+        {
             return self.balancer.refused();
         }
         let has_moved = self.apply_decision(decision, Need::Optional).await;

@@ -17,10 +17,12 @@ use std::time::Instant;
 
 use crate::base::random::random_u64;
 use crate::runtime::{Core, Detached, ExecutorId, SocketId};
-use crate::session::client::{Identity, Client, Connection, Input, HeldBackOn, PauseReason, Traffic};
-use crate::session::placement::{self, Candidate, ShardLoad, Placement};
+use crate::session::client::{Client, Connection, HeldBackOn, Identity, Input, PauseReason, Traffic};
+use crate::session::placement::{self, Candidate, Placement, ShardLoad};
 use crate::session::{Routing, Session};
-use crate::shard::limits::{MOVE_STALL_TIMEOUT, MOVE_COOLDOWN_MS, MOVE_TIMEOUT, TRANSIT_POLL, CLIENTS_WEIGHED_PER_ROUND};
+use crate::shard::limits::{
+    CLIENTS_WEIGHED_PER_ROUND, MOVE_COOLDOWN_MS, MOVE_STALL_TIMEOUT, MOVE_TIMEOUT, TRANSIT_POLL,
+};
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots::SlotMap;
 
@@ -254,7 +256,9 @@ impl Shard {
     pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
         let MovedClient { id, about, traffic, routing, placement, wrote, .. } = moved;
         // If the client's user was deleted, close the connection.
-        let Some(session) = moved.session.attach(&self.access.users) else { return self.env.shared.remove_client(self.env.id) };
+        let Some(session) = moved.session.attach(&self.access.users) else {
+            return self.env.shared.remove_client(self.env.id);
+        };
         let socket = io.attach(moved.connection);
         let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.env.now_ms);
         let mut client = Client { identity: about, traffic, routing, placement, wrote, ..fresh };
@@ -289,7 +293,8 @@ fn may_begin(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
 fn may_move(Connection { input, client }: &Connection) -> bool {
     let is_in_transaction =
         client.session.modes.any() || client.block.running.is_some() || !client.block.watched.is_empty();
-    let is_pushed_to = client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_invalidations;
+    let is_pushed_to =
+        client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_invalidations;
     let waits = client.blocked.is_some() || client.paused_by.has(PauseReason::PAUSE);
     let ends = input.ended
         || client.disconnected

@@ -22,17 +22,17 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 
-use crate::shard::barrier::lock_all;
-use crate::shard::control::Control;
-use crate::shard::data::own_expiries::MovedExpiries;
-use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
-use crate::shard::{Notice, Shard, ShardIo};
 use super::add_shards;
 use crate::base::sys::SmallPagesGuard;
 use crate::commands::{Error, Outcome};
 use crate::keyspace::MovedKeys;
 use crate::runtime::{Core, ExecutorId};
 use crate::session::batch::Batch;
+use crate::shard::barrier::lock_all;
+use crate::shard::control::Control;
+use crate::shard::data::own_expiries::MovedExpiries;
+use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
+use crate::shard::{Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
 use crate::tracking;
 use crate::transaction::checkout::for_each_claim;
@@ -247,7 +247,9 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usiz
             core.with(|shard, io| shard.end_transaction(io, lock));
         }
         match hindrance {
-            Some(hindrance) if hindrance > Obstacle::Commands || checks >= MIN_DRAIN_CHECKS && Instant::now() >= until => {
+            Some(hindrance)
+                if hindrance > Obstacle::Commands || checks >= MIN_DRAIN_CHECKS && Instant::now() >= until =>
+            {
                 return Err(hindrance.error());
             }
             Some(_) | None => core.tasks.sleep(DRAIN_POLL).await,

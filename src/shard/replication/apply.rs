@@ -9,7 +9,7 @@ use crate::runtime::SocketId;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::control::Control;
-use crate::shard::{send_to_control, Shard, ShardIo};
+use crate::shard::{Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
 pub(super) struct Applier {
@@ -24,8 +24,14 @@ impl Shard {
     pub(in crate::shard) fn apply(&mut self, io: &mut ShardIo, bytes: &[u8]) {
         let socket = *self.replication.applier.socket.get_or_insert_with(|| io.reserve());
         if self.clients.get_mut(socket).is_none() {
-            let mut client =
-                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), self.env.now_ms);
+            let mut client = Client::new(
+                0,
+                socket,
+                Endpoints { peer: None, local: None },
+                None,
+                Session::internal(),
+                self.env.now_ms,
+            );
             client.session.modes.from_primary = true;
             self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         }

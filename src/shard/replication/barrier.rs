@@ -11,11 +11,11 @@ use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::{Core, SocketId};
 use crate::shard::control::Control;
-use crate::shard::mesh::tasks::on_all;
 use crate::shard::limits::BUSY_RETRY;
+use crate::shard::mesh::tasks::on_all;
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
-use crate::shard::{send_to_control, Hold, Shard, ShardIo};
+use crate::shard::{Hold, Shard, ShardIo, send_to_control};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 

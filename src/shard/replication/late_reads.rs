@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use crate::runtime::{self, REPLICATION, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::control::Control;
-use crate::shard::{send_to_control, Shard, ShardIo};
+use crate::shard::{Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
 pub struct LateReads {

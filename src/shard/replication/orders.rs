@@ -12,7 +12,7 @@ use crate::shard::cluster::BusMessages;
 use crate::shard::control::{Acknowledged, ClusterControl, Control};
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
-use crate::shard::{send_to_control, Hold, Shard, ShardIo};
+use crate::shard::{Hold, Shard, ShardIo, send_to_control};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 

@@ -11,8 +11,8 @@ use crate::runtime::{Core, SocketId};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, ask_control};
-use crate::shard::{send_to_control, Shard, ShardIo};
 use crate::shard::server::reconfigure;
+use crate::shard::{Shard, ShardIo, send_to_control};
 
 const WITH_KEYS: Error =
     Error::text("ERR the role of the node cannot change in a transaction that also has commands over keys");

@@ -22,10 +22,10 @@ use crate::session::Session;
 use crate::session::batch::Origin;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
-use crate::shard::pipeline::call::{Call, DataHandler};
 use crate::shard::limits::SCRIPT_SLICE;
-use crate::shard::{Shard, ShardIo, server};
 use crate::shard::mesh::tasks;
+use crate::shard::pipeline::call::{Call, DataHandler};
+use crate::shard::{Shard, ShardIo, server};
 use crate::tracking::Reader;
 
 const UNKNOWN: Error = Error::text("ERR Unknown Redis command called from script");
@@ -326,8 +326,14 @@ impl Shard {
         call: &mut ScriptCall<'_>,
     ) -> u64 {
         let mut client = self.scripts.client.take().unwrap_or_else(|| {
-            let mut client =
-                Client::new(0, NO_CLIENT, Endpoints { peer: None, local: None }, None, Session::internal(), self.env.now_ms);
+            let mut client = Client::new(
+                0,
+                NO_CLIENT,
+                Endpoints { peer: None, local: None },
+                None,
+                Session::internal(),
+                self.env.now_ms,
+            );
             // It has no socket to flush.
             (client.output.queued, client.session.modes.in_block) = (true, true);
             Box::new(client)
@@ -352,7 +358,8 @@ fn answers_at_once(server: Server) -> bool {
 pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, attempt: &mut Attempt, id: CommandId) {
     let (mut call, footprint) = (attempt.run.call(), &mut attempt.footprint);
     let origin = Origin { database: footprint.database as u16, proto: call.proto, ..invocation.origin };
-    let task = Rc::new(tasks::Call::of_script(core.clone(), &call.args, invocation.client_shard, origin, footprint.now_ms));
+    let task =
+        Rc::new(tasks::Call::of_script(core.clone(), &call.args, invocation.client_shard, origin, footprint.now_ms));
     let started = clock::ticks();
     let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(NOT_ALLOWED));
     if call.replicates

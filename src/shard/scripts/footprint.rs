@@ -16,9 +16,9 @@ use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoCost};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
-use crate::shard::pipeline::call::Call;
 use crate::shard::cluster::ScriptSlots;
 use crate::shard::limits::{SCRIPT_FETCHES, SCRIPT_KEYS, SCRIPT_UNTOLD_BYTES};
+use crate::shard::pipeline::call::Call;
 use crate::shard::{Route, Shard, ShardIo};
 use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
@@ -130,7 +130,9 @@ impl Footprint {
 
     /// Returns whether the footprint exceeds the limits on rollback state.
     pub fn is_too_large(&self) -> bool {
-        self.deferred_bytes > SCRIPT_UNTOLD_BYTES || self.keys.len() > SCRIPT_KEYS || self.fetches.len() >= SCRIPT_FETCHES
+        self.deferred_bytes > SCRIPT_UNTOLD_BYTES
+            || self.keys.len() > SCRIPT_KEYS
+            || self.fetches.len() >= SCRIPT_FETCHES
     }
 
     pub fn can_roll_back(&self) -> bool {
@@ -292,7 +294,8 @@ impl Shard {
             None if !is_here => {
                 let are_locked = footprint.covers(hash);
                 let new = || {
-                    let plan = Plan::new(&self.env.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
+                    let plan =
+                        Plan::new(&self.env.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
                     Need::Keys(Box::new(Fetch { plan, keys: Fetched::default(), are_locked }))
                 };
                 // Keys that need a lock and keys that do not are fetched separately.
@@ -405,7 +408,10 @@ impl Shard {
                     self.process_changes(io, &changes, Some((invocation.client_shard, invocation.origin.socket)));
                 }
                 Effect::BorrowedKeyChanges(mut changes) => {
-                    self.invalidate_borrowed_in(&mut changes, Some((invocation.client_shard, invocation.origin.socket)));
+                    self.invalidate_borrowed_in(
+                        &mut changes,
+                        Some((invocation.client_shard, invocation.origin.socket)),
+                    );
                     for (change, key) in changes.iter() {
                         let known = footprint.keys.get(&(change.db.into(), change.hash.hash));
                         let Some(transaction) = known.and_then(|known| known.transaction) else {

@@ -369,7 +369,8 @@ impl Shard {
     fn advance(&mut self, io: &mut ShardIo, invocation: &Invocation, mut attempt: Attempt) -> Progress {
         match self.run_slice(io, invocation, &mut attempt) {
             Ok(()) => {
-                let delivers = attempt.footprint.has_receivers && self.env.slots.shard_count() > 1 && !invocation.in_block;
+                let delivers =
+                    attempt.footprint.has_receivers && self.env.slots.shard_count() > 1 && !invocation.in_block;
                 let reply_needs_fsync = self.commit(io, invocation, attempt.footprint);
                 let ending = Ending::Ran { run: attempt.run, reply_needs_fsync, denials: attempt.denials };
                 if delivers { Progress::Delivering(ending) } else { Progress::Ended(ending) }

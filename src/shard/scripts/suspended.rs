@@ -15,8 +15,8 @@ use crate::observe::stats::CallResult;
 use crate::resp::OwnedArgs;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
-use crate::shard::mesh::tasks::on_all;
 use crate::shard::limits::SCRIPT_LONG_AFTER;
+use crate::shard::mesh::tasks::on_all;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::transactions::cross_shard::Work;
 use crate::shard::{Notice, Shard, ShardIo};
@@ -112,7 +112,9 @@ impl Shard {
         transaction: Result<usize, Error>,
     ) {
         let progress = match (job.awaits.take(), transaction) {
-            (Some(Awaited::Locks(scope)), Ok(transaction)) => self.retry_attempt(io, &mut job, scope, Some(transaction)),
+            (Some(Awaited::Locks(scope)), Ok(transaction)) => {
+                self.retry_attempt(io, &mut job, scope, Some(transaction))
+            }
             (Some(Awaited::Locks(_)), Err(error)) => Progress::Ended(Ending::NotRun(error, CallResult::Rejected)),
             (Some(Awaited::Keys(mut attempt, keys)), Ok(transaction)) => {
                 attempt.footprint.add_fetched(keys, transaction);

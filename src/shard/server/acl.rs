@@ -19,10 +19,10 @@ use crate::commands::{Acl, Error, Outcome, clipped};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::client::Client;
 use crate::shard::Shard;
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all};
 use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::server::reconfigure;
 use crate::shard::server::reconfigure::with_config_lock;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all};
 
 const DEFAULT_LOG_ENTRIES: i64 = 10;
 const DEFAULT_GENERATED_BITS: i64 = 256;

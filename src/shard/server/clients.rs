@@ -7,8 +7,8 @@ use hashbrown::HashSet;
 
 use super::replication;
 use crate::commands::clients::{
-    ClientFlags, ClientInfo, Events, FilterContext, KillRequest, ListRequest, PauseMode, PauseRequest, ReplyMode, SetInfo,
-    Switch, UnblockRequest, parse_name, redirection, set_caching, write_tracking_info,
+    ClientFlags, ClientInfo, Events, FilterContext, KillRequest, ListRequest, PauseMode, PauseRequest, ReplyMode,
+    SetInfo, Switch, UnblockRequest, parse_name, redirection, set_caching, write_tracking_info,
 };
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
@@ -253,8 +253,7 @@ async fn list(call: Rc<Call>) -> Result<Out, Error> {
     let links = links(&call).await?;
     let clients = call.on_all_clients(|shard, io| shard.describe_all(io)).await;
     let clients = clients.into_iter().flatten().chain(links).collect();
-    let text =
-        request.render(clients, call.client_id, call.max_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
+    let text = request.render(clients, call.client_id, call.max_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
     build_reply(call.proto, |out| {
         out.verbatim(&text);
         Ok(())

@@ -10,9 +10,9 @@ use crate::commands::lookup::CommandId;
 use crate::config::{self, Config, Origin};
 use crate::resp::Out;
 use crate::session::client::Client;
+use crate::shard::Shard;
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, ask_control, build_reply};
-use crate::shard::Shard;
 use crate::shard::server::reconfigure;
 
 pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster::ask_cluster_state_machine;
-use crate::shard::send_to_control;
 use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
@@ -19,6 +18,7 @@ use crate::shard::Shard;
 use crate::shard::control::{ClusterControl, Control};
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask, ask_control, build_reply};
 use crate::shard::rebalance::slot_moves::{Need, move_slots};
+use crate::shard::send_to_control;
 use crate::shard::transactions::multi::NOT_IN_BLOCK;
 use crate::slots::{self, SlotMap};
 use crate::transaction::locks::{Claims, Mode};
@@ -53,7 +53,9 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
         }
         (b"set-active-expire", 3) => set_active_expire(&call).await,
         (b"drop-cluster-packet-filter", 3) => ask_cluster_state_machine(&call, "drop-cluster-packet-filter").await,
-        (b"close-cluster-link-on-packet-drop", 3) => ask_cluster_state_machine(&call, "close-cluster-link-on-packet-drop").await,
+        (b"close-cluster-link-on-packet-drop", 3) => {
+            ask_cluster_state_machine(&call, "close-cluster-link-on-packet-drop").await
+        }
         (b"clusterlink", 5) => ask_cluster_state_machine(&call, "clusterlink").await,
         (b"slotmigration", 4) => crate::shard::migration::command(call.clone(), "slotmigration").await,
         (b"error", 3) => Err(Error::with(args.get(2))),

@@ -11,9 +11,9 @@ use crate::observe::hotkeys::{HotKeys, Options, write_report};
 use crate::resp::Out;
 use crate::runtime::Core;
 use crate::shard::Shard;
-use crate::shard::server::reconfigure::with_config_lock;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all, build_reply};
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply, on_all};
 use crate::shard::pipeline::metrics::read_times;
+use crate::shard::server::reconfigure::with_config_lock;
 
 pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let (name, mode) = call.here(|shard, _| (shard.env.commands.get(id).name, shard.mode()));

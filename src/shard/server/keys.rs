@@ -9,7 +9,7 @@ use super::saving::sync_log;
 use crate::base::random::random_u64;
 use crate::commands::Error;
 use crate::commands::options::int;
-use crate::keyspace::{Kind, ScannedKey, Next, cursor_of, first_position, position_of, slot_at};
+use crate::keyspace::{Kind, Next, ScannedKey, cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
@@ -129,15 +129,20 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
             let mut cursor = 0;
             loop {
                 let now_ms = shard.env.now_ms;
-                let next =
-                    shard.data.keyspace.scan(database, cursor, usize::MAX, now_ms, |ScannedKey { key, is_due, .. }| {
+                let next = shard.data.keyspace.scan(
+                    database,
+                    cursor,
+                    usize::MAX,
+                    now_ms,
+                    |ScannedKey { key, is_due, .. }| {
                         if !is_due
                             && !shard.data.importing.hides(key)
                             && (pattern == b"*" || glob::matches(&pattern, key, glob::Case::Sensitive))
                         {
                             found.push(key.to_vec());
                         }
-                    });
+                    },
+                );
                 match next {
                     Next::At(at) => cursor = at,
                     Next::End => return found,

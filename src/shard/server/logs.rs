@@ -77,7 +77,8 @@ pub async fn latency(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 async fn histogram(call: &Call) -> Result<Out, Error> {
     let args = call.args();
     let stats = call.on_all(|shard, _| shard.metrics.stats.clone()).await;
-    let (names, mut merged) = call.here(|shard, _| (shard.command_names(), ShardStats::new(shard.env.commands.count())));
+    let (names, mut merged) =
+        call.here(|shard, _| (shard.command_names(), ShardStats::new(shard.env.commands.count())));
     for one in &stats {
         merged.merge(one);
     }

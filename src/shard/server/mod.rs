@@ -3,7 +3,6 @@
 //! A command that touches only the client or this shard replies at once. One that involves several shards runs as a
 //! coordinator task (`fanout`).
 
-pub mod reconfigure;
 mod acl;
 mod clients;
 mod cluster;
@@ -16,6 +15,7 @@ mod keys;
 mod logs;
 mod migrate;
 mod pubsub;
+pub mod reconfigure;
 mod replication;
 mod saving;
 mod sentinel;

@@ -109,7 +109,13 @@ async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]
 impl Shard {
     // Other shards
 
-    pub(in crate::shard) fn on_subscription_change(&mut self, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
+    pub(in crate::shard) fn on_subscription_change(
+        &mut self,
+        owner: usize,
+        kind: Kind,
+        names: &[Bytes],
+        change: Change,
+    ) {
         if self.env.id != owner {
             names.iter().for_each(|name| self.pubsub.registry.on_announcement(kind, name, owner, change));
         }
@@ -208,7 +214,9 @@ impl Shard {
         self.start_call(client, id, args, move |call| async move {
             announce(&call, kind, left, Change::Left).await;
             let unmuted = |shard: &mut Shard, _: &mut ShardIo| {
-                shard.with_connection(call.socket, |shard, connection| shard.confirm_from_task(&mut connection.client, out))
+                shard.with_connection(call.socket, |shard, connection| {
+                    shard.confirm_from_task(&mut connection.client, out)
+                })
             };
             Ok(call.here(unmuted).unwrap_or_default())
         });

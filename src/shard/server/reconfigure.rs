@@ -16,15 +16,6 @@ use std::thread;
 
 use tracing::{info, warn};
 
-use crate::shard::control::Control;
-use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
-use crate::shard::rebalance::add_shards;
-use crate::shard::rebalance::add_shards::PendingShards;
-use crate::shard::limits::THREAD_POLL;
-use crate::shard::listeners;
-use crate::shard::listeners::{Listeners, NewListeners};
-use crate::shard::{Shard, ShardIo};
-use crate::shard::rebalance::balancing;
 use crate::acl;
 use crate::base::memory;
 use crate::config::table::{self, Feature};
@@ -33,6 +24,15 @@ use crate::net::tls;
 use crate::observe::logging;
 use crate::runtime::task::{Receiver, Sender, Tasks};
 use crate::runtime::{Core, file_limit};
+use crate::shard::control::Control;
+use crate::shard::limits::THREAD_POLL;
+use crate::shard::listeners;
+use crate::shard::listeners::{Listeners, NewListeners};
+use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
+use crate::shard::rebalance::add_shards;
+use crate::shard::rebalance::add_shards::PendingShards;
+use crate::shard::rebalance::balancing;
+use crate::shard::{Shard, ShardIo};
 
 const SHUTTING_DOWN_REPLY: &str = "ERR server is shutting down";
 
@@ -92,7 +92,8 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
         if is_changed("maxclients") {
-            let shards = core.with(|shard, _| shard.pending_shards.as_ref().map_or(shard.env.shards(), PendingShards::shards));
+            let shards =
+                core.with(|shard, _| shard.pending_shards.as_ref().map_or(shard.env.shards(), PendingShards::shards));
             file_limit::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
         }
         // Reload even if the value is unchanged: the files may have been replaced.

@@ -17,7 +17,7 @@ use crate::shard::control::{Control, Durability, WaitFor};
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::NO_FILE;
-use crate::shard::{send_to_control, Shard, ShardIo};
+use crate::shard::{Shard, ShardIo, send_to_control};
 
 const WAIT_ON_REPLICA: Error = Error::text(
     "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be \

@@ -3,8 +3,8 @@
 use crate::commands::Error;
 use crate::observe::slot_stats::{Query, Row};
 use crate::resp::Out;
-use crate::shard::mesh::tasks::{Call, build_reply};
 use crate::shard::limits::SLOTS_COUNTED_PER_TURN;
+use crate::shard::mesh::tasks::{Call, build_reply};
 use crate::transaction::locks::{Claims, Mode};
 
 pub async fn slot_stats(call: &Call) -> Result<Out, Error> {

@@ -4,7 +4,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::commands::lookup::CommandId;
-use crate::commands::sort::{Pattern, Query, StringList, look_up_all, store, propagate_stored, propagated_command_count};
+use crate::commands::sort::{
+    Pattern, Query, StringList, look_up_all, propagate_stored, propagated_command_count, store,
+};
 use crate::commands::{Ctx, Error};
 use crate::journal::log::LogBatch;
 use crate::keyspace::{ExpiryMode, KeyView};

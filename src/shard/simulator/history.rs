@@ -28,7 +28,8 @@ impl Operation {
 
     /// Returns whether it must take effect before an operation that began later.
     fn precedes(&self, later: &Operation) -> bool {
-        self.returned.is_some_and(|returned| returned < later.invoked) || self.route.is_some() && self.route == later.route
+        self.returned.is_some_and(|returned| returned < later.invoked)
+            || self.route.is_some() && self.route == later.route
     }
 
     /// Returns its commands and reply if it only read. A block aborted by WATCH counts as discarded.

@@ -15,7 +15,7 @@ use crate::keyspace::Rng;
 use crate::session::limits::SWEEP_PARTS;
 use crate::shard::Hold;
 use crate::shard::limits::COALESCE_MS;
-use crate::shard::limits::{OUTPUT_PAUSE_BYTES, MAX_PENDING_REPLIES};
+use crate::shard::limits::{MAX_PENDING_REPLIES, OUTPUT_PAUSE_BYTES};
 use crate::slots::SlotMap;
 
 /// Returns a key owned by the given shard of a two-shard node.
@@ -485,7 +485,8 @@ fn an_unreported_hang_up_of_a_blocked_client_is_detected() {
 #[test]
 fn an_unreported_hang_up_of_an_idle_client_is_detected() {
     let mut world = World::new(1);
-    let ((silent, stream), (unheard, mut last_words)) = (world.connect_without_events(0), world.connect_without_events(0));
+    let ((silent, stream), (unheard, mut last_words)) =
+        (world.connect_without_events(0), world.connect_without_events(0));
     let sweep = |world: &mut World| {
         world.now_ms += 2000;
         (0..SWEEP_PARTS).for_each(|_| world.with(0, |shard, io| shard.sweep_clients(io)));

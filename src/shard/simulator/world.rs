@@ -15,7 +15,7 @@ use crate::base::random::random_hex;
 use crate::commands::lookup::Commands;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::LogBatch;
-use crate::keyspace::{Rng, Next};
+use crate::keyspace::{Next, Rng};
 use crate::net::Endpoints;
 use crate::observe::digest::key_digest;
 use crate::runtime::{Core, REPLICATION, SocketId, testing};
@@ -86,8 +86,14 @@ impl World {
             let socket = io.reserve();
             let id = shard.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
             shard.env.shared.add_client(core);
-            let mut client =
-                Client::new(id, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.env.now_ms);
+            let mut client = Client::new(
+                id,
+                socket,
+                Endpoints { peer: None, local: None },
+                None,
+                Session::internal(),
+                shard.env.now_ms,
+            );
             // Pretend that a send is always in flight, so that replies stay where the test can read them.
             client.output.sending_bytes = 1;
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
@@ -101,8 +107,14 @@ impl World {
         let peer = self.with(core, |shard, io| {
             let socket = io.attach(ours.into());
             shard.env.shared.add_client(core);
-            let client =
-                Client::new(0, socket, Endpoints { peer: None, local: None }, None, Session::internal(), shard.env.now_ms);
+            let client = Client::new(
+                0,
+                socket,
+                Endpoints { peer: None, local: None },
+                None,
+                Session::internal(),
+                shard.env.now_ms,
+            );
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
             Peer { core, socket }
         });

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::base::clock;
-use crate::commands::blocking::{TimeoutReply, Block, Blocking};
+use crate::commands::blocking::{Block, Blocking, TimeoutReply};
 use crate::commands::clients::UnblockReason;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler};
@@ -22,13 +22,13 @@ use crate::observe::stats::CallResult;
 use crate::resp::Args;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
-use crate::shard::pipeline::call::Call;
 use crate::shard::control::{Acknowledged, Control};
 use crate::shard::limits::HANG_UP_CHECKS_PER_ROUND;
-use crate::shard::{send_to_control, Notice, Shard, ShardIo};
+use crate::shard::pipeline::call::Call;
+use crate::shard::{Notice, Shard, ShardIo, send_to_control};
 use crate::transaction::checkout::Plan;
 use crate::transaction::coordinator::ShardSet;
-use crate::transaction::waiters::{KeyId, Turn, Waiter, WaitCondition};
+use crate::transaction::waiters::{KeyId, Turn, WaitCondition, Waiter};
 
 const UNBLOCKED: Error = Error::text("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 pub const NO_FILE: Error = Error::text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
@@ -100,7 +100,8 @@ impl Shard {
         nanoseconds: u64,
     ) -> Waiter {
         self.transactions.blocked.last_serial += 1;
-        let waiter = Waiter { shard: self.env.id, socket: client.socket, serial: self.transactions.blocked.last_serial };
+        let waiter =
+            Waiter { shard: self.env.id, socket: client.socket, serial: self.transactions.blocked.last_serial };
         self.send_wait_requests(io, waiter, call.database, args, &block);
         self.transactions.blocked.sockets.insert(waiter.serial, client.socket);
         self.transactions.blocked.deadlines.extend(block.until_ms.map(|at| (at, waiter.serial)));
@@ -251,7 +252,12 @@ impl Shard {
     pub(super) fn plan_of_waiter(&self, turn: Turn) -> Option<Plan> {
         let blocked = self.blocked_by(turn)?;
         let mut plan = Plan::new(&self.env.slots, turn.waiter.socket);
-        plan.command(&self.data.keyspace, self.env.commands.get(blocked.command), &blocked.args.args(), blocked.database);
+        plan.command(
+            &self.data.keyspace,
+            self.env.commands.get(blocked.command),
+            &blocked.args.args(),
+            blocked.database,
+        );
         Some(plan)
     }
 
@@ -350,7 +356,8 @@ impl Shard {
         let sockets: Vec<SocketId> = self.transactions.blocked.sockets.values().copied().collect();
         for socket in sockets {
             self.with_connection(socket, |shard, connection| {
-                let flags = connection.client.blocked.as_ref().map(|blocked| shard.env.commands.get(blocked.command).flags);
+                let flags =
+                    connection.client.blocked.as_ref().map(|blocked| shard.env.commands.get(blocked.command).flags);
                 if let Some(redirect) = flags.and_then(|flags| shard.redirect_error(&connection.client, flags)) {
                     shard.abort_wait(io, &mut connection.client, Some(redirect));
                     return;

@@ -62,7 +62,8 @@ impl Shard {
             self.propagate_busy(io, busy, kind);
             let waiting = self.transactions.locks.waiting_for(busy).filter(|(_, waiter)| can_be_refused(waiter));
             for ticket in waiting.map(|(ticket, _)| ticket).collect::<Vec<_>>() {
-                if let Some(waiter) = self.transactions.locks.cancel(ticket, &mut self.transactions.in_progress.granted) {
+                if let Some(waiter) = self.transactions.locks.cancel(ticket, &mut self.transactions.in_progress.granted)
+                {
                     self.refuse_waiter(io, waiter, kind.busy());
                 }
             }

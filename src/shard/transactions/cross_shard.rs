@@ -121,7 +121,8 @@ impl InProgress {
 
     /// Returns fresh copies of a transaction's requests to each shard, for a retry.
     pub(super) fn parts_for_retry(&self, number: usize) -> Parts {
-        let again = |(shard, part): &(usize, Option<Box<CheckOut>>)| Some((*shard, Box::new(part.as_ref()?.for_retry())));
+        let again =
+            |(shard, part): &(usize, Option<Box<CheckOut>>)| Some((*shard, Box::new(part.as_ref()?.for_retry())));
         self.slab[number].parts.iter().filter_map(again).collect()
     }
 }

@@ -5,12 +5,12 @@
 //! - Commands and blocks are strictly serialisable, wherever their keys are.
 //! - Only this folder changes the holders of and waiters for a key.
 
-pub mod postponed;
-pub mod cross_shard;
 pub mod blocking;
 pub mod busy;
+pub mod cross_shard;
 mod deferred;
 pub mod multi;
+pub mod postponed;
 pub mod ready_keys;
 pub mod watch;
 

@@ -22,8 +22,8 @@ use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::multi::{Multi, Needs, Running, Tentative};
-use crate::shard::pipeline::call::Call;
 use crate::shard::limits::{COMMANDS_PER_FETCH, TENTATIVE_REPLY_BYTES};
+use crate::shard::pipeline::call::Call;
 use crate::shard::{Message, Shard, ShardIo};
 use crate::slots;
 use crate::transaction::checkout::{Plan, for_each_claim, for_each_lock, lock_key};
@@ -223,7 +223,9 @@ impl Shard {
         let Some(running) = &client.block.running else { return false };
         running.batch.requests.iter().any(|request| {
             let mut any = false;
-            for_each_claim(self.env.commands.get(request.command), &running.batch.args(request), 0, |_, _, _| any = true);
+            for_each_claim(self.env.commands.get(request.command), &running.batch.args(request), 0, |_, _, _| {
+                any = true
+            });
             any
         })
     }
@@ -234,7 +236,11 @@ impl Shard {
         let Some(running) = &client.block.running else { return true };
         let unlocked = |watched: &Watched| self.transactions.locks.is_free(lock_key(watched.hash), Mode::Shared);
         watched.iter().all(unlocked)
-            && running.batch.requests.iter().all(|request| self.are_keys_unlocked(request.command, &running.batch.args(request)))
+            && running
+                .batch
+                .requests
+                .iter()
+                .all(|request| self.are_keys_unlocked(request.command, &running.batch.args(request)))
     }
 
     /// Returns whether a command with only local keys is free of lock conflicts.

@@ -114,7 +114,9 @@ impl Shard {
                 // Run directly. Held-back batches arrived later, as did those waiting for a client to read, so queueing
                 // with them would reorder commands.
                 Postponed::Commands { from, batch } => self.run_whole(io, from, batch),
-                Postponed::Transaction { parts, work } if parts.iter().any(|(_, part)| part.claims.whole().is_some()) => {
+                Postponed::Transaction { parts, work }
+                    if parts.iter().any(|(_, part)| part.claims.whole().is_some()) =>
+                {
                     self.transactions.in_progress.waiting_whole.push_back((parts, work));
                 }
                 Postponed::Transaction { parts, work } => drop(self.begin_queued(io, parts, work)),

@@ -199,7 +199,12 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(slots: &SlotMap, author: SocketId) -> Plan {
-        Plan { slots: slots.clone(), parts: (0..slots.shard_count()).map(|_| None).collect(), client: author, client_shard: None }
+        Plan {
+            slots: slots.clone(),
+            parts: (0..slots.shard_count()).map(|_| None).collect(),
+            client: author,
+            client_shard: None,
+        }
     }
 
     /// Records which shard the requesting client is on.
@@ -209,7 +214,8 @@ impl Plan {
 
     fn part(&mut self, shard: usize) -> &mut CheckOut {
         let (author, author_core) = (self.client, self.client_shard);
-        self.parts[shard].get_or_insert_with(|| Box::new(CheckOut { client_shard: author_core, ..CheckOut::new(author) }))
+        self.parts[shard]
+            .get_or_insert_with(|| Box::new(CheckOut { client_shard: author_core, ..CheckOut::new(author) }))
     }
 
     /// Adds all keys of a command that will run in database `db`. Keys in a nonexistent database are skipped.

@@ -9,7 +9,7 @@ use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::syntax::{self, Argument, Kind, Repeat};
 use crate::commands::{Ctx, Group, Handler};
-use crate::keyspace::{Rng, Policy};
+use crate::keyspace::{Policy, Rng};
 use crate::resp::{Out, OwnedArgs, Proto, Writer};
 use crate::slots;
 use crate::types::Encodings;

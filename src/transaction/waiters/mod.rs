@@ -20,7 +20,7 @@ use std::ops::{Bound, Range};
 
 use hashbrown::HashMap;
 
-use crate::commands::blocking::{WakeCondition, ValueView};
+use crate::commands::blocking::{ValueView, WakeCondition};
 use crate::keyspace::{KeyHash, Kind};
 use crate::runtime::SocketId;
 

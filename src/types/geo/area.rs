@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MIN_LATITUDE, MAX_STEPS, Point, Radians};
+use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MAX_STEPS, MIN_LATITUDE, Point, Radians};
 
 /// Half the earth's circumference in the Mercator projection: the radius at which one cell covers everything.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;

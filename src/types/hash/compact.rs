@@ -15,7 +15,7 @@
 //! a command. [`EMPTY`] is the starting point for a new hash and is never stored. `commands/hash/draft.rs` decides when
 //! to convert to the full encoding.
 
-use super::{FieldState, Ttl, is_live, clamp_expiry};
+use super::{FieldState, Ttl, clamp_expiry, is_live};
 use crate::types::packed::{self, Item};
 
 /// A hash without fields.

@@ -2,7 +2,7 @@
 //! four registers fill three bytes.
 
 use super::estimate::Histogram;
-use super::{HEADER_BYTES, RegisterUpdate, REGISTER_VALUES, REGISTERS, Registers};
+use super::{HEADER_BYTES, REGISTER_VALUES, REGISTERS, RegisterUpdate, Registers};
 
 const BITS: usize = 6;
 const MASK: u32 = (1 << BITS) - 1;

@@ -13,7 +13,7 @@
 use std::fmt::Write;
 
 use super::estimate::Histogram;
-use super::{Encoding, Error, HEADER_BYTES, RegisterUpdate, REGISTER_VALUES, REGISTERS, Registers, validate};
+use super::{Encoding, Error, HEADER_BYTES, REGISTER_VALUES, REGISTERS, RegisterUpdate, Registers, validate};
 
 const LONG_ZERO: u8 = 0x40;
 const VALUE: u8 = 0x80;
@@ -231,7 +231,12 @@ impl SearchHint {
 /// Raises a register, and returns whether it changed. Converts to dense if the sparse encoding cannot represent the
 /// value or would exceed `sparse_max_bytes`. `trail` must be new, or from earlier calls for lower registers of the same
 /// value.
-pub fn raise(value: &mut Vec<u8>, hit: RegisterUpdate, sparse_max_bytes: usize, trail: &mut SearchHint) -> Result<bool, Error> {
+pub fn raise(
+    value: &mut Vec<u8>,
+    hit: RegisterUpdate,
+    sparse_max_bytes: usize,
+    trail: &mut SearchHint,
+) -> Result<bool, Error> {
     if hit.pattern > MAX_VALUE {
         return raise_dense(value, hit);
     }

@@ -12,10 +12,10 @@
 //! Indexes count from the front and must be in range. The commands resolve negative indexes. Knows nothing about keys
 //! or replies.
 
-pub mod end_buffer;
 pub mod compact;
 mod edit;
 pub mod encoding;
+pub mod end_buffer;
 mod node;
 mod run;
 #[cfg(test)]

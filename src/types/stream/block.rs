@@ -182,7 +182,8 @@ impl Block {
         let listpack_bytes = (EMPTY_BYTES + fixed + bytes) as u32;
         let end = run.len() as u32;
         let (fields_end, last_at) = (end, end);
-        let outline = BlockMeta { first, last: first, live: 0, deleted: 0, listpack_bytes, fields, fields_end, last_at };
+        let outline =
+            BlockMeta { first, last: first, live: 0, deleted: 0, listpack_bytes, fields, fields_end, last_at };
         Self { meta: outline, run }
     }
 

@@ -15,8 +15,8 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use super::id::Id;
-use super::log::Log;
 use super::id_map::IdMap;
+use super::log::Log;
 use super::sorted_list::{ItemPosition, SortedList};
 
 /// Size of an `Arc`'s reference counts.
@@ -274,7 +274,9 @@ impl Group {
     /// Sets the owner of a loaded pending entry. Returns whether the entry existed and had no owner.
     #[must_use]
     pub fn load_owner(&mut self, id: Id, owner: ConsumerId) -> bool {
-        let Some(entry) = self.pending.get_mut(id).filter(|entry| entry.owner == ConsumerId::NONE) else { return false };
+        let Some(entry) = self.pending.get_mut(id).filter(|entry| entry.owner == ConsumerId::NONE) else {
+            return false;
+        };
         entry.owner = owner;
         self.consumer_mut(owner).is_some_and(|consumer| consumer.pending.insert(id, ()).is_none())
     }

@@ -364,7 +364,11 @@ impl<V: Clone> IdMap<V> {
         let mut last = None;
         let mut len = 0;
         for top in &self.leaves {
-            assert!(!top.leaf.ids.is_empty() && top.leaf.ids.len() <= MAX_LEAF_LEN && top.leaf.ids.capacity() <= MAX_LEAF_LEN);
+            assert!(
+                !top.leaf.ids.is_empty()
+                    && top.leaf.ids.len() <= MAX_LEAF_LEN
+                    && top.leaf.ids.capacity() <= MAX_LEAF_LEN
+            );
             assert_eq!(top.leaf.ids.len(), top.leaf.values.len());
             assert_eq!(top.first, top.leaf.ids[0]);
             for &id in &top.leaf.ids {

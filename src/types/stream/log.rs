@@ -17,10 +17,10 @@
 
 use std::sync::Arc;
 
-use super::block::{Block, BlockLimits, Fields, Head, MAX_BLOCK_BYTES, BlockMeta, State};
+use super::block::{Block, BlockLimits, BlockMeta, Fields, Head, MAX_BLOCK_BYTES, State};
 use super::id::{Id, NewId};
-use super::iter::Entries;
 use super::id_map::{IdMap, Position};
+use super::iter::Entries;
 use super::sealed::{OpenedBlock, Sealed, plain_bytes};
 use crate::types::lz4::{CompressionBackoff, Packing};
 use crate::types::packed::Item;
@@ -221,8 +221,10 @@ impl Log {
     ) -> &mut Block {
         let full = self.tail.as_ref().is_none_or(|tail| tail.is_full(text_bytes, limits));
         if full {
-            let capacity =
-                self.tail.as_ref().map_or(0, |tail| (tail.run().len() + tail.run().len() / 32).min(MAX_INITIAL_BLOCK_BYTES));
+            let capacity = self
+                .tail
+                .as_ref()
+                .map_or(0, |tail| (tail.run().len() + tail.run().len() / 32).min(MAX_INITIAL_BLOCK_BYTES));
             let names = names.map(Item::of);
             self.push_block(Block::new(id, names, capacity));
         }

@@ -16,21 +16,21 @@
 //!
 //! Knows nothing about commands, replies or files.
 
-pub mod sorted_list;
-pub mod id_map;
 mod block;
 mod group;
 mod id;
+pub mod id_map;
 mod iter;
 mod listpack;
 mod log;
 mod references;
 mod sealed;
+pub mod sorted_list;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use block::{BlockLimits, Entry, EntryFields};
-pub use group::{Consumer, Group, ConsumerId, Pending, entries_up_to};
+pub use group::{Consumer, ConsumerId, Group, Pending, entries_up_to};
 pub use id::{BoundError, Id, MAX_ID_TEXT, NewId};
 pub use iter::{Entries, Range, RangeReversed};
 pub use log::{AppendError, Keep, Log, Precision, SetIdError};

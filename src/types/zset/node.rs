@@ -128,7 +128,8 @@ impl Inner {
     fn recompute_prefix(&mut self) {
         let mut names = self.children.iter().map(|child| child.separator.borrow().name());
         let first = names.next().unwrap_or_default();
-        let shared = names.fold(first.len().min(MAX_PREFIX_BYTES), |shared, name| common_prefix(&first[..shared], name));
+        let shared =
+            names.fold(first.len().min(MAX_PREFIX_BYTES), |shared, name| common_prefix(&first[..shared], name));
         self.shared = first[..shared].to_vec();
         for at in 0..self.len() {
             let separator = self.children[at].separator.borrow();

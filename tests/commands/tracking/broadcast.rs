@@ -1,6 +1,6 @@
 //! BCAST tracking, and switching between tracking modes.
 
-use super::harness::{Client, KEYS, on_all_servers, key, keys};
+use super::harness::{Client, KEYS, key, keys, on_all_servers};
 use crate::common::conn::Reply;
 use crate::common::{info_number, wait_until};
 

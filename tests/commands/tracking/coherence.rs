@@ -1,8 +1,8 @@
 //! A caching client never keeps an old value.
 
-use super::harness::{Client, on_all_servers, key, keys_of, marker_keys};
+use super::harness::{Client, key, keys_of, marker_keys, on_all_servers};
 use crate::common::conn::{Reply, encode_into};
-use crate::common::{WAIT_TIMEOUT, Rng, Server, seed, wait_until};
+use crate::common::{Rng, Server, WAIT_TIMEOUT, seed, wait_until};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

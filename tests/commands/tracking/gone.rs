@@ -1,6 +1,6 @@
 //! Invalidation of keys that are flushed, expired or evicted, or dropped from the tracking table.
 
-use super::harness::{Client, KEYS, on_all_servers, flush_message, key, keys, marker_keys, launch};
+use super::harness::{Client, KEYS, flush_message, key, keys, launch, marker_keys, on_all_servers};
 use crate::common::conn::Reply;
 use crate::common::{Launch, info_number, wait_until};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! An invalidation comes before everything else that its write causes, wherever the keys and the clients are.
 
-use super::harness::{Client, on_all_servers, flush_message, keys_of, launch};
+use super::harness::{Client, flush_message, keys_of, launch, on_all_servers};
 use crate::common::conn::{Reply, encode};
 use crate::common::{Launch, Server, info_number, wait_until};
 

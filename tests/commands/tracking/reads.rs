@@ -1,6 +1,6 @@
 //! Default tracking mode: a key that was read is invalidated when it changes.
 
-use super::harness::{Client, KEYS, on_all_servers, flush_message, key, keys, launch};
+use super::harness::{Client, KEYS, flush_message, key, keys, launch, on_all_servers};
 use crate::common::conn::{Reply, encode};
 use crate::common::{Launch, info_number, wait_until};
 

@@ -1,6 +1,6 @@
 //! Tracking with REDIRECT, to clients on any shard.
 
-use super::harness::{Client, KEYS, on_all_servers, info, key, keys, launch, words};
+use super::harness::{Client, KEYS, info, key, keys, launch, on_all_servers, words};
 use crate::common::conn::Reply;
 use crate::common::{Launch, Server, line_field, wait_until};
 use std::collections::BTreeSet;

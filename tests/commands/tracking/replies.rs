@@ -1,6 +1,6 @@
 //! The replies of CLIENT TRACKING and related commands, and how tracking state is reported.
 
-use super::harness::{Client, on_all_servers, info, words};
+use super::harness::{Client, info, on_all_servers, words};
 use crate::common::{info_number, line_field, wait_until};
 
 #[test]

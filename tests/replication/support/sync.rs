@@ -1,7 +1,7 @@
 //! Waits until replicas have their primary's data, and reports the differences if they never do.
 
 use crate::common::node::{Info, Node};
-use crate::common::{Conn, WAIT_TIMEOUT, Reply, wait_up_to};
+use crate::common::{Conn, Reply, WAIT_TIMEOUT, wait_up_to};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;

@@ -132,7 +132,7 @@ impl Replication {
 
     fn begin_export(&mut self, io: &mut ShardIo, wanted: Move) {
         if let Some(cluster) = &mut self.cluster {
-            cluster.tell(crate::cluster::Event::Exporting(&wanted.slots));
+            cluster.send_event(crate::cluster::Event::Exporting(&wanted.slots));
         }
         let (job, mut link) = self.connect_job(io, Direction::Export, wanted);
         let words = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", &job.source, "NAME", &job.name];

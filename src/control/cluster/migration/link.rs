@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::task::{Side, Task};
-use crate::cluster::migration::{Input, Word};
+use crate::cluster::migration::{Input, Subcommand};
 use crate::config::Config;
 use crate::net::{Links, Target};
 use crate::resp::reply::{self, Reply};
@@ -86,7 +86,7 @@ impl Task {
                 );
             }
             Event::Received { data, .. } => {
-                self.job.heard_ms = now_ms;
+                self.job.last_received_ms = now_ms;
                 match &mut self.side {
                     Side::Import(import) => import.stream.feed(data),
                     Side::Export(_) | Side::Invitation => self.read_replies(data, now_ms),
@@ -108,14 +108,14 @@ impl Task {
                 break;
             };
             at += length;
-            if let Some(input) = self.meaning(&reply) {
+            if let Some(input) = self.interpret_reply(&reply) {
                 self.job.handle(input, now_ms);
             }
         }
         self.link.received.drain(..at);
     }
 
-    fn meaning(&mut self, reply: &Reply) -> Option<Input<'static>> {
+    fn interpret_reply(&mut self, reply: &Reply) -> Option<Input<'static>> {
         let (owed, peer) = (self.link.owed_replies, self.job.peer_role());
         self.link.owed_replies = owed.saturating_sub(1);
         Some(match (owed, reply) {
@@ -129,7 +129,7 @@ impl Task {
             (1, Reply::Simple(_)) if matches!(self.side, Side::Export(_)) => Input::Established,
             (1 | 2, Reply::Simple(_)) => return None,
             (0, Reply::Array(words)) => {
-                Input::Heard(words.get(2).and_then(|word| Word::parse(word.text()?.as_bytes())))
+                Input::Received(words.get(2).and_then(|word| Subcommand::parse(word.text()?.as_bytes())))
             }
             _ => Input::Fail(format!("Unexpected reply from {peer} node")),
         })

@@ -23,9 +23,9 @@ use tracing::warn;
 use crate::base::clock;
 use crate::cluster::migration::{FLUSHED, Inherited, Input, Job, Timeouts};
 use crate::cluster::{self, Drain};
+use crate::control::Replication;
 use crate::journal::log::LogBatch;
 use crate::net::Links;
-use crate::control::Replication;
 use crate::runtime::{Event, SocketId};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::migration::{MigrationOrder, Report};
@@ -45,7 +45,7 @@ const DRAIN: u64 = u64::MAX;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Removals {
     Unknown,
-    Asked,
+    Requested,
     Finished,
 }
 
@@ -250,8 +250,8 @@ impl Replication {
         let hold = tasks.iter().any(Task::pauses_writes);
         self.migrations.tasks = tasks;
         self.hide_importing(io);
-        self.turn(io, |all| &mut all.pause, hold, BarrierWork::HoldWrites { why: Hold::Migration, hold });
-        self.turn(io, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
+        self.set_switch(io, |all| &mut all.pause, hold, BarrierWork::HoldWrites { why: Hold::Migration, hold });
+        self.set_switch(io, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
         self.drain_for_failover(io);
     }
 
@@ -317,15 +317,15 @@ impl Replication {
         let drain = drain.filter(|drain| !is_delayed(drain) && self.jobs_are_current());
         match (drain, self.migrations.removals) {
             (None, Removals::Finished) => self.migrations.removals = Removals::Unknown,
-            (None, _) | (Some(Drain::Removals), Removals::Asked) => {}
+            (None, _) | (Some(Drain::Removals), Removals::Requested) => {}
             (Some(Drain::Removals), Removals::Unknown) => {
-                self.migrations.removals = Removals::Asked;
+                self.migrations.removals = Removals::Requested;
                 // An empty purge completes after all earlier removals.
                 self.purge(io, DRAIN, std::iter::empty());
             }
             (Some(Drain::HandOvers), _) | (Some(Drain::Removals), Removals::Finished) => {
                 if let Some(cluster) = &mut self.cluster {
-                    cluster.tell(cluster::Event::Drained);
+                    cluster.send_event(cluster::Event::Drained);
                     io.tick_again();
                 }
             }
@@ -347,7 +347,13 @@ impl Replication {
         true
     }
 
-    fn turn(&mut self, io: &mut ShardIo, switch: fn(&mut Migrations) -> &mut Switch, on: bool, work: BarrierWork) {
+    fn set_switch(
+        &mut self,
+        io: &mut ShardIo,
+        switch: fn(&mut Migrations) -> &mut Switch,
+        on: bool,
+        work: BarrierWork,
+    ) {
         let state = switch(&mut self.migrations);
         if matches!((*state, on), (Switch::Off, true) | (Switch::On(_), false)) {
             *state = Switch::Turning;

@@ -3,7 +3,7 @@
 use super::link::Link;
 use super::{Switch, order};
 use crate::cluster;
-use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Step, Word};
+use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Step, Subcommand};
 use crate::control::Replication;
 use crate::control::replication::primary::io::Waiting;
 use crate::control::replication::replica::apply::origin;
@@ -43,7 +43,7 @@ pub struct Import {
     pub stream: Stream,
     pub intake: Intake,
     /// A SYNCSLOTS subcommand that waits until the commands before it have run.
-    pub word: Option<Word>,
+    pub word: Option<Subcommand>,
 }
 
 impl Task {
@@ -126,7 +126,7 @@ impl Replication {
             task.job.steps.pop_front();
             let phase = task.job.phase();
             match step {
-                Step::Say(word) => word.write(&mut task.link.unsent),
+                Step::Send(word) => word.write(&mut task.link.unsent),
                 Step::Accept => task.link.unsent.extend_from_slice(b"+OK\r\n"),
                 Step::Purge => {
                     self.purge(io, task.id, task.job.slots.iter());
@@ -193,7 +193,7 @@ impl Replication {
             _ => false,
         };
         if is_done {
-            export.feed.select_anew();
+            export.feed.force_select();
             job.handle(Input::Done, now_ms);
             io.tick_again();
         }
@@ -211,11 +211,11 @@ impl Replication {
                 break false;
             }
             if let Some(word) = import.word {
-                let is_prevented = word == Word::FailoverGranted && self.migrations.prevents_failover;
+                let is_prevented = word == Subcommand::FailoverGranted && self.migrations.prevents_failover;
                 if !import.intake.is_idle() || !self.jobs_are_current() || is_prevented {
                     break false;
                 }
-                job.handle(Input::Heard(import.word.take()), now_ms);
+                job.handle(Input::Received(import.word.take()), now_ms);
             } else if !self.take_unit(import, job, now_ms)? {
                 break true;
             }
@@ -247,12 +247,12 @@ impl Replication {
         }
         stream.consume();
         for note in stream.migration_notes.drain(..) {
-            *word = note.args().opt(2).and_then(Word::parse);
+            *word = note.args().opt(2).and_then(Subcommand::parse);
             if word.is_none() {
-                job.handle(Input::Heard(None), now_ms);
+                job.handle(Input::Received(None), now_ms);
             }
         }
-        if *word == Some(Word::SnapshotEof) {
+        if *word == Some(Subcommand::SnapshotEof) {
             // Valkey's writes begin in database 0 without a SELECT, whichever database its snapshot ended in.
             stream.select(0);
         }

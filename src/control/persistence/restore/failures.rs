@@ -12,15 +12,15 @@ use tracing::warn;
 use super::{Restore, exit_with_error};
 use crate::base::sys::MappedFile;
 use crate::commands::clipped;
+use crate::control::Replication;
+use crate::control::replication::replica::apply::FollowError;
+use crate::control::replication::replica::load::LoadError;
+use crate::control::replication::replica::stream::StreamError;
 use crate::observe::stats::CallResult;
 use crate::persistence::check::commands::{End, scan};
 use crate::persistence::check::conversion::{ADVICE, conversion};
 use crate::persistence::check::source::Source;
 use crate::rdb::{self, Reason};
-use crate::control::Replication;
-use crate::control::replication::replica::apply::FollowError;
-use crate::control::replication::replica::load::LoadError;
-use crate::control::replication::replica::stream::StreamError;
 use crate::session::batch::Batch;
 use crate::shard::replay::may_depend_on_data;
 
@@ -73,7 +73,9 @@ impl Restore {
 
     fn refuse_format(&self, at: u64, what: &str, advice: &str) -> ! {
         let place = self.display_path();
-        exit_with_error(&format!("Bad file format reading the append only file {place}: at byte {at}, {what}. {advice}"))
+        exit_with_error(&format!(
+            "Bad file format reading the append only file {place}: at byte {at}, {what}. {advice}"
+        ))
     }
 
     /// Ends the process because well-formed commands cannot be replayed.
@@ -130,7 +132,9 @@ impl Replication {
                 restore.refuse_malformed(at, restore.part.len);
                 restore.refuse_damaged(at, &error.to_string())
             }
-            FollowError::Unknown(command) | FollowError::NotReplicated(command) | FollowError::Failed { command, .. } => {
+            FollowError::Unknown(command)
+            | FollowError::NotReplicated(command)
+            | FollowError::Failed { command, .. } => {
                 let what = format!("at byte {at}, it has the command '{command}', which Basalt cannot replay");
                 let advice =
                     "Check 'rename-command', or rewrite the file with the server that wrote it (BGREWRITEAOF).";

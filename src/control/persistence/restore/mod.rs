@@ -25,15 +25,15 @@ use tracing::{error, info, warn};
 use super::startup::{StartupFiles, head};
 use super::{Replication, Saved, names};
 use crate::base::random::random_hex;
+use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::control::replication::replica::load::{LoadError, Loader, SnapshotPosition};
 use crate::observe::daemon::Supervisor;
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, side_files};
 use crate::rdb::{self, Reason};
-use crate::control::replication::primary::Event as PrimaryEvent;
-use crate::control::replication::replica::load::{LoadError, Loader, SnapshotPosition};
 use crate::shard::barrier::BarrierWork;
-use crate::shard::mesh::tasks::Answer;
 use crate::shard::limits::MAX_STRING_BYTES;
+use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::role::Loading;
 use crate::shard::{Message, ShardIo};
@@ -176,7 +176,9 @@ impl Replication {
         info!("Reading {}: {} bytes", path.display(), restore.part.len);
         let file = match File::open(&path) {
             Ok(file) => file,
-            Err(error) => exit_with_error(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display())),
+            Err(error) => {
+                exit_with_error(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display()))
+            }
         };
         restore.read = 0;
         if restore.part.kind == Kind::Rdb {
@@ -400,8 +402,18 @@ impl Replication {
     /// Finishes the restore after the last part.
     fn finish_restore(&mut self, io: &mut ShardIo) {
         let Some(restore) = self.files.restore.take() else { return };
-        let Restore { began, files, part, keys, has_position: is_placed, torn_at, skipped_commands, reloads, _locks: locks, .. } =
-            *restore;
+        let Restore {
+            began,
+            files,
+            part,
+            keys,
+            has_position: is_placed,
+            torn_at,
+            skipped_commands,
+            reloads,
+            _locks: locks,
+            ..
+        } = *restore;
         let took = began.elapsed().as_secs_f64();
         self.files.stats.keys_loaded = keys;
         if let Some(answer) = reloads {
@@ -477,7 +489,9 @@ impl Replication {
 fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
     let place = path.display();
     let side = side_files::keep_tail(path, end).unwrap_or_else(|error| {
-        exit_with_error(&format!("The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."))
+        exit_with_error(&format!(
+            "The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."
+        ))
     });
     if let Err(error) = files.truncate_last(end) {
         exit_with_error(&format!("The append-only file cannot be truncated to its last complete command: {error}"));
@@ -508,7 +522,9 @@ fn first_position(file: &File) -> io::Result<Option<SnapshotPosition>> {
     let mut notes = lines.take_while(|line| line.starts_with(b"#") && line.ends_with(b"\n"));
     Ok(notes.find_map(|line| match Annotation::parse(line)? {
         // The stream parser reads the annotation too, and selects its database.
-        Annotation::Position(at) => Some(SnapshotPosition { id: at.replication_id.to_owned(), offset: at.offset, db: 0 }),
+        Annotation::Position(at) => {
+            Some(SnapshotPosition { id: at.replication_id.to_owned(), offset: at.offset, db: 0 })
+        }
         Annotation::Time { .. } | Annotation::Closed => None,
     }))
 }

@@ -171,7 +171,9 @@ impl Primary {
         let Some(snapshot) = &self.snapshot else { return };
         let wanted = match snapshot.delivery {
             Delivery::Direct { .. } => self.links.values().any(|link| matches!(link.phase, Phase::Snapshot { .. })),
-            Delivery::Spool | Delivery::File { .. } => self.links.values().any(|link| link.phase == Phase::AwaitingSnapshot),
+            Delivery::Spool | Delivery::File { .. } => {
+                self.links.values().any(|link| link.phase == Phase::AwaitingSnapshot)
+            }
         };
         if snapshot.stage == Stage::Complete && !wanted {
             if snapshot.delivery == Delivery::Spool {
@@ -227,7 +229,9 @@ impl Primary {
         if snapshot.delivery == Delivery::Spool && snapshot.offset.is_some() {
             self.actions.push(Action::SpoolClose { spool: snapshot.id });
         }
-        for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot && link.position.is_none()) {
+        for link in
+            self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot && link.position.is_none())
+        {
             link.reply("-ERR BGSAVE failed, replication can't continue\r\n");
             link.phase = Phase::Leaving;
         }

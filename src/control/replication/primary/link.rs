@@ -312,7 +312,12 @@ impl Link {
     // Input
 
     /// Parses received bytes and passes each message to `on_command` until it returns false.
-    pub fn received(&mut self, bytes: &[u8], now_ms: u64, mut on_command: impl FnMut(&mut Link, ReplicaCommand) -> bool) {
+    pub fn received(
+        &mut self,
+        bytes: &[u8],
+        now_ms: u64,
+        mut on_command: impl FnMut(&mut Link, ReplicaCommand) -> bool,
+    ) {
         self.active_ms = now_ms;
         self.input.extend_from_slice(bytes);
         let input = std::mem::take(&mut self.input);
@@ -322,7 +327,9 @@ impl Link {
                 Ok(Parsed::Nothing { consumed }) => (consumed, ReplicaCommand::Alive),
                 Ok(Parsed::Command { consumed }) => (consumed, classify(&self.parser.args(&input[at..]))),
                 Ok(Parsed::Incomplete) if input.len() - at <= MAX_INPUT_BYTES => break,
-                Ok(Parsed::Incomplete | Parsed::Large { .. }) => (0, ReplicaCommand::ProtocolError("command too long".into())),
+                Ok(Parsed::Incomplete | Parsed::Large { .. }) => {
+                    (0, ReplicaCommand::ProtocolError("command too long".into()))
+                }
                 Err(error) => (0, ReplicaCommand::ProtocolError(error.to_string())),
             };
             at += consumed;
@@ -341,7 +348,8 @@ fn classify(args: &Args<'_>) -> ReplicaCommand {
     if args.is(0, "sync") || args.is(0, "psync") {
         return ReplicaCommand::Nothing; // Redis also ignores these from an existing replica
     }
-    let rogue = || ReplicaCommand::Unexpected(String::from_utf8_lossy(&args.get(0)[..args.get(0).len().min(64)]).into_owned());
+    let rogue =
+        || ReplicaCommand::Unexpected(String::from_utf8_lossy(&args.get(0)[..args.get(0).len().min(64)]).into_owned());
     if !args.is(0, "replconf") || args.len() < 3 || args.len().is_multiple_of(2) {
         return rogue();
     }

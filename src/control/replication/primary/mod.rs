@@ -469,7 +469,9 @@ impl Primary {
         let mut late = Vec::new();
         for link in self.links.values() {
             let what = match link.phase {
-                Phase::Online | Phase::Loading if !link.uses_sync && now_ms - link.ack_ms > timeout_ms => "streaming sync",
+                Phase::Online | Phase::Loading if !link.uses_sync && now_ms - link.ack_ms > timeout_ms => {
+                    "streaming sync"
+                }
                 Phase::Snapshot { .. } | Phase::File { .. }
                     if link.is_sending() && now_ms - link.progress_ms > timeout_ms =>
                 {

@@ -16,15 +16,15 @@
 //! for the snapshot's content and `spool` for its file. [`link`] (with [`payload`]), [`stream`], [`apply`] and [`load`]
 //! are state machines without sockets, clocks or threads.
 
-pub mod guard_driver;
-pub mod position_state;
 pub mod apply;
 pub mod guard;
+pub mod guard_driver;
 pub mod io;
 pub mod late_reads;
 pub mod link;
 pub mod load;
 pub mod payload;
+pub mod position_state;
 mod slot_moves;
 mod spool;
 pub mod stream;

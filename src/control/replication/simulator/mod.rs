@@ -21,9 +21,9 @@
 //!
 //! `BASALT_SIM_HISTORIES` is the number of histories; `BASALT_TEST_SEED` repeats one.
 
-pub mod oracle;
 mod hand_over;
 mod node;
+pub mod oracle;
 mod restarts;
 mod upstream;
 mod wire;
@@ -32,14 +32,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use self::node::{Node, Role, World};
-use oracle::Truth;
 use self::wire::{Phase, Wires};
 use crate::commands::lookup::Commands;
 use crate::config::OutputLimit;
-use crate::keyspace::Rng;
 use crate::control::replication::primary::{Event as PrimaryEvent, Settings};
 use crate::control::replication::replica::link::Event as LinkEvent;
+use crate::keyspace::Rng;
 use crate::shard::simulator::{number_from, seeds};
+use oracle::Truth;
 
 const TICK_MS: u64 = 100;
 /// The number of steps that an interrupted operation continues before healing starts.

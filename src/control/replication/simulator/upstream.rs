@@ -3,9 +3,6 @@
 use super::node::{Node, Role, Work, World};
 use super::oracle::{State, commands};
 use super::wire::Phase;
-use crate::keyspace::Value;
-use crate::rdb::frame::decode_frame;
-use crate::rdb::{Record, Records};
 use crate::control::replication::primary::Event as PrimaryEvent;
 use crate::control::replication::replica::apply::{FollowError, Ready};
 use crate::control::replication::replica::guard::{Offer, Verdict};
@@ -13,6 +10,9 @@ use crate::control::replication::replica::link::{Action, Event, Link, Position, 
 use crate::control::replication::replica::load::Loader;
 use crate::control::replication::replica::position_state::PositionState;
 use crate::control::replication::replica::stream::Stream;
+use crate::keyspace::Value;
+use crate::rdb::frame::decode_frame;
+use crate::rdb::{Record, Records};
 use crate::shard::loading::Parcel;
 use crate::slots::SlotMap;
 use crate::types::Encodings;

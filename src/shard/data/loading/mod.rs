@@ -18,7 +18,7 @@ use crate::script::Libraries;
 use crate::shard::control::Control;
 use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::role::{Loading, Role};
-use crate::shard::{send_to_control, Shard, ShardIo};
+use crate::shard::{Shard, ShardIo, send_to_control};
 use crate::types::{Encodings, Object};
 
 /// Number of records whose memory is prefetched together.
@@ -138,8 +138,9 @@ impl Shard {
     /// Loads a parcel and reports the result to the control executor.
     pub(in crate::shard) fn on_parcel(&mut self, io: &mut ShardIo, id: u64, parcel: &Parcel) {
         let loaded = self.load(id, parcel).map_err(|error| error.to_string());
-        let delay =
-            loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(self.env.config.key_load_delay, *keys, self.env.shards()));
+        let delay = loaded
+            .as_ref()
+            .map_or(Duration::ZERO, |keys| key_delay(self.env.config.key_load_delay, *keys, self.env.shards()));
         let report = Control::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
         match (self.env.executor(), &mut self.data.load) {
             (Some((core, tasks)), Some(load)) if !delay.is_zero() => {

@@ -7,7 +7,6 @@
 
 use std::rc::Rc;
 
-use crate::shard::{Shard, ShardIo};
 use crate::acl::limits::LOGGED_NAME_BYTES;
 use crate::acl::log::{Context, Log};
 use crate::acl::{Change, Denial, Reason, Request, User, Users};
@@ -20,6 +19,7 @@ use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::batch::Batch;
 use crate::session::client::Client;
+use crate::shard::{Shard, ShardIo};
 
 const NOT_SELECTED: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
 
@@ -112,7 +112,13 @@ impl Shard {
 
     /// Counts and logs a denial. Without `io`, the log lacks the client's file descriptor.
     #[cold]
-    pub(in crate::shard) fn deny(&mut self, io: Option<&mut ShardIo>, client: &Client, denial: Denial, context: Context) {
+    pub(in crate::shard) fn deny(
+        &mut self,
+        io: Option<&mut ShardIo>,
+        client: &Client,
+        denial: Denial,
+        context: Context,
+    ) {
         self.count_denial(denial.reason);
         let client = self.client_line(io, client);
         self.log_denial(denial, context, client);

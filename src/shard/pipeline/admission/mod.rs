@@ -3,18 +3,14 @@
 //!
 //! While none of these applies, a command pays one branch for [`Gates`] and one for its session's modes.
 
-pub mod redirect;
 pub mod acl;
 pub mod node_state;
+pub mod redirect;
 use tracing::warn;
 
 use super::call::Call;
 use super::dispatch::Step;
-use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
 use super::lookahead::Known;
-use crate::shard::server::is_for_subscribers;
-use crate::shard::transactions::multi::{NOT_IN_BLOCK, aborted_by};
-use crate::shard::{Shard, ShardIo};
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
@@ -22,6 +18,10 @@ use crate::commands::{Command, Error, Flags, Group, Handler, Outcome};
 use crate::observe::monitor;
 use crate::resp::{Args, Proto};
 use crate::session::client::{Client, PauseReason};
+use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
+use crate::shard::server::is_for_subscribers;
+use crate::shard::transactions::multi::{NOT_IN_BLOCK, aborted_by};
+use crate::shard::{Shard, ShardIo};
 
 const NOAUTH: Error = Error::text("NOAUTH Authentication required.");
 
@@ -110,8 +110,11 @@ impl Shard {
             return Step::Wait;
         }
         let Gates { guarded, paused, log_backpressure: behind, full, .. } = self.gates;
-        let traits =
-            if guarded | paused | behind | full { self.traits(client, id, command, args) } else { CombinedFlags::default() };
+        let traits = if guarded | paused | behind | full {
+            self.traits(client, id, command, args)
+        } else {
+            CombinedFlags::default()
+        };
         // A script without flags does not declare whether it writes.
         let may_write = command.group == Group::Scripting && traits.may_propagate();
         if self.gates.guarded
@@ -242,7 +245,13 @@ impl Shard {
 
     /// Refuses a command before it runs.
     #[cold]
-    pub(in crate::shard) fn reject(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, error: &Error) -> Step {
+    pub(in crate::shard) fn reject(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        error: &Error,
+    ) -> Step {
         self.metrics.stats.record_rejected(id.index());
         self.refuse_command(io, client, Some(id), error);
         Step::Done

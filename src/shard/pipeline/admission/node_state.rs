@@ -10,8 +10,6 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::shard::role::{Loading, Role};
-use crate::shard::{Shard, Shared};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Outcome};
@@ -19,6 +17,8 @@ use crate::config::Config;
 use crate::resp::Args;
 use crate::session::batch::Request;
 use crate::session::client::Client;
+use crate::shard::role::{Loading, Role};
+use crate::shard::{Shard, Shared};
 
 const NO_REPLICAS: Error = Error::text("NOREPLICAS Not enough good replicas to write.");
 const READ_ONLY: Error = Error::text("READONLY You can't write against a read only replica.");
@@ -68,7 +68,13 @@ impl Shard {
     }
 
     /// Returns the traits to check for a client's command. For EXEC, these combine all commands of the block.
-    pub(in crate::shard) fn traits(&mut self, client: &Client, id: CommandId, command: &Command, args: &Args<'_>) -> CombinedFlags {
+    pub(in crate::shard) fn traits(
+        &mut self,
+        client: &Client,
+        id: CommandId,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> CombinedFlags {
         match &client.block.queued {
             _ if client.session.modes.from_primary => CombinedFlags::default(),
             Some(multi) if id == self.dispatch.exec_id => multi.traits(),
@@ -79,7 +85,9 @@ impl Shard {
     /// Returns the combined traits of batched requests, excluding those from the primary.
     pub(in crate::shard) fn traits_of(&self, requests: &[Request]) -> CombinedFlags {
         let requests = requests.iter().filter(|request| !request.origin.from_primary);
-        requests.fold(CombinedFlags::default(), |all, request| all.and(CombinedFlags::of(self.env.commands.get(request.command))))
+        requests.fold(CombinedFlags::default(), |all, request| {
+            all.and(CombinedFlags::of(self.env.commands.get(request.command)))
+        })
     }
 
     /// Checks that the node's state allows commands with these traits to run or be queued.

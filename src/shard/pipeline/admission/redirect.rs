@@ -1,11 +1,11 @@
 //! REDIRECT replies on a replica, as in Valkey. Clients that sent CLIENT CAPA redirect are sent to the primary for
 //! writes, and for reads unless they sent READONLY.
 
-use crate::shard::replication::role::Role;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags};
 use crate::session::client::Client;
 use crate::shard::pipeline::dispatch::Step;
+use crate::shard::replication::role::Role;
 use crate::shard::{Hold, Shard, ShardIo};
 
 impl Shard {

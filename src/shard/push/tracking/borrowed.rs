@@ -9,7 +9,7 @@
 //! - After a change, the returned copy replaces the owner's readers. Without a change, the owner keeps its own.
 
 use super::Caching;
-use crate::keyspace::{Changes, ChangeKind};
+use crate::keyspace::{ChangeKind, Changes};
 use crate::shard::data::key_changes::{Author, with_causes};
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::{Place, Reader};

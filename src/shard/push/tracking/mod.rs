@@ -25,9 +25,9 @@ use crate::commands::{Flags, keys};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::pipeline::call::Call;
 use crate::shard::data::key_changes::Author;
-use crate::shard::limits::{TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND, OUTPUT_PAUSE_BYTES};
+use crate::shard::limits::{OUTPUT_PAUSE_BYTES, TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
+use crate::shard::pipeline::call::Call;
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::tracking::{
     self, Messages, Place, Prefixes, Reader, Readers, Reason, Redirect, RouteCache, Settings, Table, Text, Texts,
@@ -226,7 +226,8 @@ impl Shard {
             return;
         }
         // A shard that takes over slots receives their keys before the active shard count drops.
-        let shares = if self.env.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.env.shared.active_shards() };
+        let shares =
+            if self.env.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.env.shared.active_shards() };
         let limit = (limit / shares as u64).max(1) as usize;
         for _ in 0..most {
             let caching = &mut self.caching;

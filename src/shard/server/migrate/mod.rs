@@ -24,8 +24,8 @@ use crate::keyspace::EventClass;
 use crate::rdb::{self, Compression};
 use crate::resp::{Out, OwnedArgs};
 use crate::shard::Shard;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply};
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
+use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply};
 use crate::types::numbers::parse_u64;
 
 /// Interval at which CLIENT PAUSE checks whether keys are still in flight.
@@ -61,7 +61,10 @@ pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 /// Waits until no keys are in flight, or until the pause would be over. Used by CLIENT PAUSE, during which no key may
 /// be deleted.
 pub async fn await_transfers(call: &Call, until_ms: u64) {
-    while call.on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now_ms < until_ms).await.contains(&true)
+    while call
+        .on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now_ms < until_ms)
+        .await
+        .contains(&true)
     {
         call.core.tasks.sleep(PAUSE_POLL).await;
     }

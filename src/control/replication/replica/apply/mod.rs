@@ -362,7 +362,9 @@ impl Applier {
     #[inline]
     fn find(&self, args: &Args<'_>) -> Result<CommandId, FollowError> {
         match self.commands.lookup(args) {
-            Some(id) if self.routes[id.index()].is_some() && self.commands.get(id).accepts_arg_count(args.len()) => Ok(id),
+            Some(id) if self.routes[id.index()].is_some() && self.commands.get(id).accepts_arg_count(args.len()) => {
+                Ok(id)
+            }
             found => Err(self.refuse(found, args)),
         }
     }
@@ -418,7 +420,14 @@ impl Applier {
     // Batches
 
     #[inline]
-    fn push(&mut self, start: u64, KeyOwner { shard, slot }: KeyOwner, command: CommandId, args: &Args<'_>, database: u16) {
+    fn push(
+        &mut self,
+        start: u64,
+        KeyOwner { shard, slot }: KeyOwner,
+        command: CommandId,
+        args: &Args<'_>,
+        database: u16,
+    ) {
         if self.open[shard].is_none() {
             self.open_batch(start, shard);
         }
