@@ -15,7 +15,7 @@ mod demand;
 mod heat;
 mod load;
 mod model;
-pub mod shard_count;
+mod shard_count;
 #[cfg(test)]
 mod simulated_machine;
 #[cfg(test)]

@@ -16,7 +16,7 @@ mod bus;
 mod commands;
 mod election;
 mod failure;
-pub mod fresh_claims;
+mod fresh_claims;
 mod gossip;
 mod handover;
 mod interface;

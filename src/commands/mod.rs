@@ -23,7 +23,7 @@ pub mod list;
 pub mod lookup;
 pub mod options;
 pub mod propagation;
-pub mod random_repeats;
+mod random_repeats;
 #[cfg(test)]
 mod recorded_replies;
 pub mod redaction;

@@ -22,12 +22,12 @@ mod history;
 mod info;
 mod instance;
 pub mod link;
-pub mod monitor;
+mod monitor;
 mod periods;
 mod planned;
-pub mod replies;
+mod replies;
 mod restart;
-pub mod runtime_config;
+mod runtime_config;
 pub mod scripts;
 mod selection;
 #[cfg(test)]

@@ -17,9 +17,9 @@
 mod add;
 mod bounds;
 mod combine;
-pub mod member_list;
+mod member_list;
 mod pop;
-pub mod random_scan;
+mod random_scan;
 mod range;
 mod remove;
 

@@ -23,7 +23,7 @@
 //! - The header width is fixed at allocation. An entry whose value outgrows a narrow header is reallocated.
 //! - A string is stored as an integer only if it is exactly that integer's decimal form.
 
-pub mod encoding;
+mod encoding;
 mod layout;
 mod lent;
 mod relocate;

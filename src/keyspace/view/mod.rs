@@ -1,6 +1,6 @@
 //! [`KeyView`], the interface through which commands read, write and delete the keys of one database.
 
-pub mod any_type;
+mod any_type;
 mod claims;
 mod collections;
 

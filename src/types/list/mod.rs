@@ -15,7 +15,7 @@
 pub mod compact;
 mod edit;
 pub mod encoding;
-pub mod end_buffer;
+mod end_buffer;
 mod node;
 mod run;
 #[cfg(test)]

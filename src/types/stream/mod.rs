@@ -19,13 +19,13 @@
 mod block;
 mod group;
 mod id;
-pub mod id_map;
+mod id_map;
 mod iter;
 mod listpack;
 mod log;
 mod references;
 mod sealed;
-pub mod sorted_list;
+mod sorted_list;
 #[cfg(test)]
 pub(crate) mod tests;
 
