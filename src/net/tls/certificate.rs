@@ -1,14 +1,21 @@
 //! Parses the fields of an X.509 certificate (RFC 5280, 4.1) that rustls does not expose. Performs no verification.
+//!
+//! Fields are decoded one at a time, and only when needed. `x509_cert::Certificate` decodes all of them, and rejects
+//! certificates that OpenSSL issues and Redis accepts, such as those with a UUID as an object identifier. It also
+//! drops the original bytes, which signatures cover.
 
-use der::asn1::{AnyRef, BitStringRef, GeneralizedTime, ObjectIdentifier, UtcTime};
-use der::{Decode, Reader, SliceReader, Tag, Tagged};
+use der::asn1::{AnyRef, BitStringRef};
+use der::oid::AssociatedOid;
+use der::oid::db::rfc4519::COMMON_NAME;
+use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
 use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::BasicConstraints;
+use x509_cert::time::Validity;
 
-const COMMON_NAME: &str = "2.5.4.3";
-const BASIC_CONSTRAINTS: &str = "2.5.29.19";
-/// First bytes of the optional fields `[0]` and `[3]`.
-const VERSION_TAG: u8 = 0xa0;
-const EXTENSIONS_TAG: u8 = 0xa3;
+const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 
 /// The fields of a certificate, in DER including tag and length.
 pub struct Certificate<'a> {
@@ -24,18 +31,17 @@ pub struct Certificate<'a> {
     pub public_key: &'a [u8],
     serial: &'a [u8],
     extensions: Option<&'a [u8]>,
-    not_before_s: u64,
-    not_after_s: u64,
+    validity: Validity,
 }
 
 impl<'a> Certificate<'a> {
     pub fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
         let [signed, _, signature] = elements(der)?[..] else { return None };
         let fields = elements(signed)?;
-        let has_version = fields.first()?.starts_with(&[VERSION_TAG]);
+        let has_tag = |field: &[u8], tag| AnyRef::from_der(field).is_ok_and(|field| field.tag() == tag);
+        let has_version = has_tag(fields.first()?, VERSION_TAG);
         let (required, optional) = fields[usize::from(has_version)..].split_first_chunk()?;
         let [serial, signature_algorithm, issuer, validity, subject, public_key] = *required;
-        let [not_before, not_after] = elements(validity)?[..] else { return None };
         Some(Certificate {
             is_version_1: !has_version && optional.is_empty(),
             signed,
@@ -45,27 +51,31 @@ impl<'a> Certificate<'a> {
             subject,
             public_key,
             serial,
-            extensions: optional.iter().copied().find(|field| field.starts_with(&[EXTENSIONS_TAG])).and_then(content),
-            not_before_s: unix_seconds(not_before)?,
-            not_after_s: unix_seconds(not_after)?,
+            extensions: optional.iter().copied().find(|field| has_tag(field, EXTENSIONS_TAG)).and_then(content),
+            validity: Validity::from_der(validity).ok()?,
         })
     }
 
     pub fn is_valid_at(&self, now: UnixTime) -> bool {
-        (self.not_before_s..=self.not_after_s).contains(&now.as_secs())
+        (self.validity.not_before.to_unix_duration().as_secs()..=self.not_after_s()).contains(&now.as_secs())
     }
 
     pub fn has_expired(&self) -> bool {
-        self.not_after_s < UnixTime::now().as_secs()
+        self.not_after_s() < UnixTime::now().as_secs()
     }
 
     /// Returns whether this certificate may sign other certificates.
     pub fn is_authority(&self) -> bool {
         let flag = || {
-            let constraints = values_of(elements(self.extensions?)?, BASIC_CONSTRAINTS).next()?;
-            bool::from_der(elements(content(constraints)?)?.first()?).ok()
+            let constraints = decodable::<Extension>(self.extensions?).find(|e| e.extn_id == BasicConstraints::OID)?;
+            // Decoding all of `BasicConstraints` would fail for a path length above 255.
+            bool::from_der(elements(constraints.extn_value.as_bytes())?.first()?).ok()
         };
         flag().unwrap_or(self.is_version_1 && self.issuer == self.subject)
+    }
+
+    fn not_after_s(&self) -> u64 {
+        self.validity.not_after.to_unix_duration().as_secs()
     }
 }
 
@@ -84,16 +94,17 @@ impl Summary {
         let serial = content(certificate.serial)?;
         let unsigned = serial.strip_prefix(&[0]).filter(|rest| !rest.is_empty()).unwrap_or(serial);
         let serial = unsigned.iter().map(|byte| format!("{byte:02X}")).collect();
-        Some(Summary { serial, not_after_s: certificate.not_after_s })
+        Some(Summary { serial, not_after_s: certificate.not_after_s() })
     }
 }
 
 /// Returns the first common name in a certificate's subject.
-pub fn common_name(der: &[u8]) -> Option<&[u8]> {
-    let attributes = elements(Certificate::parse(der)?.subject)?.into_iter().filter_map(elements).flatten().collect();
-    let name = AnyRef::from_der(values_of(attributes, COMMON_NAME).next()?).ok()?;
+pub fn common_name(der: &[u8]) -> Option<Vec<u8>> {
+    let subject = elements(Certificate::parse(der)?.subject)?;
+    let mut attributes = subject.into_iter().flat_map(decodable::<AttributeTypeAndValue>);
+    let name = attributes.find(|attribute| attribute.oid == COMMON_NAME)?.value;
     let is_text = matches!(name.tag(), Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::TeletexString);
-    is_text.then_some(name.value())
+    is_text.then(|| name.value().to_vec())
 }
 
 /// Returns the URIs among a certificate's subject alternative names.
@@ -109,25 +120,12 @@ pub fn content(der: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the elements of a SEQUENCE or SET.
-pub fn elements(der: &[u8]) -> Option<Vec<&[u8]>> {
+fn elements(der: &[u8]) -> Option<Vec<&[u8]>> {
     let mut reader = SliceReader::new(content(der)?).ok()?;
     std::iter::from_fn(|| (!reader.is_finished()).then(|| reader.tlv_bytes().ok())).collect()
 }
 
-/// Parses a SEQUENCE that begins with an object identifier. Returns the identifier in dotted form, and the last
-/// element.
-pub fn oid_and_value(der: &[u8]) -> Option<(String, &[u8])> {
-    let elements = elements(der)?;
-    let id: ObjectIdentifier = Decode::from_der(elements.first()?).ok()?;
-    Some((id.to_string(), elements.last()?))
-}
-
-fn values_of<'a>(sequences: Vec<&'a [u8]>, wanted: &str) -> impl Iterator<Item = &'a [u8]> {
-    sequences.into_iter().filter_map(oid_and_value).filter_map(move |(id, value)| (id == wanted).then_some(value))
-}
-
-fn unix_seconds(der: &[u8]) -> Option<u64> {
-    let short = UtcTime::from_der(der).map(|time| time.to_unix_duration());
-    let time = short.or_else(|_| GeneralizedTime::from_der(der).map(|time| time.to_unix_duration()));
-    Some(time.ok()?.as_secs())
+/// Returns the elements of a SEQUENCE or SET that decode as `T`, and skips the others.
+fn decodable<'a, T: Decode<'a>>(der: &'a [u8]) -> impl Iterator<Item = T> {
+    elements(der).into_iter().flatten().filter_map(|element| T::from_der(element).ok())
 }

@@ -9,14 +9,17 @@ use std::path::{Path, PathBuf};
 
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockModeDecrypt, KeyIvInit};
-use der::Decode;
+use der::asn1::{AnyRef, OctetStringRef};
+use der::{Decode, Sequence};
+use pkcs5::AlgorithmIdentifierRef;
+use pkcs5::pbes2::{EncryptionScheme, PBES2_OID, PBKDF2_OID, Pbkdf2Prf};
 use ring::{digest, pbkdf2};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use super::certificate::{Certificate, Summary, content, elements, oid_and_value};
+use super::certificate::{Certificate, Summary};
 
 /// The file size limit, many times the size of the bundle of all public authorities.
 const MAX_FILE_BYTES: u64 = 4 << 20;
@@ -26,17 +29,6 @@ const MAX_PBKDF2_ITERATIONS: u32 = 10_000_000;
 const ENCRYPTED_LABEL: &str = "ENCRYPTED PRIVATE KEY-----";
 const UNSUPPORTED_ENCRYPTION: &str =
     "only PKCS#8 with PBKDF2 and AES-CBC can be decrypted; convert it with 'openssl pkcs8 -topk8 -v2 aes256'";
-
-// Object identifiers of RFC 8018.
-const PBES2: &str = "1.2.840.113549.1.5.13";
-const PBKDF2: &str = "1.2.840.113549.1.5.12";
-const HMAC_SHA1: &str = "1.2.840.113549.2.7";
-const HMAC_SHA256: &str = "1.2.840.113549.2.9";
-const HMAC_SHA384: &str = "1.2.840.113549.2.10";
-const HMAC_SHA512: &str = "1.2.840.113549.2.11";
-const AES_128_CBC: &str = "2.16.840.1.101.3.4.1.2";
-const AES_192_CBC: &str = "2.16.840.1.101.3.4.1.22";
-const AES_256_CBC: &str = "2.16.840.1.101.3.4.1.42";
 
 /// The files of a certificate chain and its private key.
 pub struct Identity<'a> {
@@ -141,49 +133,78 @@ fn private_key(pem: &str, passphrase: &[u8]) -> Result<PrivateKeyDer<'static>, &
         return Ok(key);
     }
     let encrypted = EncryptedKey::parse(key.secret_der()).ok_or(UNSUPPORTED_ENCRYPTION)?;
-    let decrypted = match encrypted.cipher.as_str() {
-        AES_128_CBC => encrypted.decrypt::<cbc::Decryptor<aes::Aes128>>(passphrase),
-        AES_192_CBC => encrypted.decrypt::<cbc::Decryptor<aes::Aes192>>(passphrase),
-        AES_256_CBC => encrypted.decrypt::<cbc::Decryptor<aes::Aes256>>(passphrase),
+    let decrypted = match encrypted.cipher {
+        EncryptionScheme::Aes128Cbc { iv } => encrypted.decrypt::<cbc::Decryptor<aes::Aes128>>(passphrase, &iv),
+        EncryptionScheme::Aes192Cbc { iv } => encrypted.decrypt::<cbc::Decryptor<aes::Aes192>>(passphrase, &iv),
+        EncryptionScheme::Aes256Cbc { iv } => encrypted.decrypt::<cbc::Decryptor<aes::Aes256>>(passphrase, &iv),
         _ => return Err(UNSUPPORTED_ENCRYPTION),
     };
     decrypted.ok_or("the key is encrypted, and the passphrase is missing or wrong")
 }
 
-/// An EncryptedPrivateKeyInfo (RFC 5958) with the scheme PBES2.
+// The next three types are declared here because those of `pkcs8` and `pkcs5` reject salts of more than 32 bytes.
+
+/// RFC 5958, 3.
+#[derive(Sequence)]
+struct EncryptedPrivateKeyInfo<'a> {
+    scheme: AlgorithmIdentifierRef<'a>,
+    data: &'a OctetStringRef,
+}
+
+/// RFC 8018, A.4.
+#[derive(Sequence)]
+struct Pbes2Params<'a> {
+    derivation: AlgorithmIdentifierRef<'a>,
+    cipher: AlgorithmIdentifierRef<'a>,
+}
+
+/// RFC 8018, A.2.
+#[derive(Sequence)]
+struct Pbkdf2Params<'a> {
+    salt: &'a OctetStringRef,
+    iterations: u32,
+    key_length: Option<u32>,
+    prf: Option<AlgorithmIdentifierRef<'a>>,
+}
+
+/// A private key that is encrypted with PBES2 and PBKDF2.
 struct EncryptedKey<'a> {
     hmac: pbkdf2::Algorithm,
     salt: &'a [u8],
     iterations: NonZeroU32,
-    cipher: String,
-    iv: &'a [u8],
+    cipher: EncryptionScheme,
     data: &'a [u8],
 }
 
 impl<'a> EncryptedKey<'a> {
     fn parse(der: &'a [u8]) -> Option<EncryptedKey<'a>> {
-        let parameters = |der, wanted| elements(oid_and_value(der).filter(|(id, _)| id == wanted)?.1);
-        let [scheme, data] = elements(der)?[..] else { return None };
-        let [derivation, cipher] = parameters(scheme, PBES2)?[..] else { return None };
-        let derivation = parameters(derivation, PBKDF2)?;
-        let (&[salt, iterations], optional) = derivation.split_first_chunk()?;
-        let hmac = match optional.last().and_then(|der| oid_and_value(der)).as_ref().map_or(HMAC_SHA1, |(id, _)| id) {
-            HMAC_SHA1 => pbkdf2::PBKDF2_HMAC_SHA1,
-            HMAC_SHA256 => pbkdf2::PBKDF2_HMAC_SHA256,
-            HMAC_SHA384 => pbkdf2::PBKDF2_HMAC_SHA384,
-            HMAC_SHA512 => pbkdf2::PBKDF2_HMAC_SHA512,
+        let parameters = |algorithm: AlgorithmIdentifierRef<'a>, wanted| -> Option<AnyRef<'a>> {
+            algorithm.parameters.filter(|_| algorithm.oid == wanted)
+        };
+        let key = EncryptedPrivateKeyInfo::from_der(der).ok()?;
+        let scheme: Pbes2Params<'a> = parameters(key.scheme, PBES2_OID)?.decode_as().ok()?;
+        let derivation: Pbkdf2Params<'a> = parameters(scheme.derivation, PBKDF2_OID)?.decode_as().ok()?;
+        let hmac = match derivation.prf.map(Pbkdf2Prf::try_from).transpose().ok()?.unwrap_or_default() {
+            Pbkdf2Prf::HmacWithSha1 => pbkdf2::PBKDF2_HMAC_SHA1,
+            Pbkdf2Prf::HmacWithSha256 => pbkdf2::PBKDF2_HMAC_SHA256,
+            Pbkdf2Prf::HmacWithSha384 => pbkdf2::PBKDF2_HMAC_SHA384,
+            Pbkdf2Prf::HmacWithSha512 => pbkdf2::PBKDF2_HMAC_SHA512,
             _ => return None,
         };
-        let iterations = NonZeroU32::new(u32::from_der(iterations).ok().filter(|n| *n <= MAX_PBKDF2_ITERATIONS)?)?;
-        let (cipher, iv) = oid_and_value(cipher)?;
-        Some(EncryptedKey { hmac, salt: content(salt)?, iterations, cipher, iv: content(iv)?, data: content(data)? })
+        Some(EncryptedKey {
+            hmac,
+            salt: derivation.salt.as_bytes(),
+            iterations: NonZeroU32::new(derivation.iterations).filter(|n| n.get() <= MAX_PBKDF2_ITERATIONS)?,
+            cipher: scheme.cipher.try_into().ok()?,
+            data: key.data.as_bytes(),
+        })
     }
 
-    fn decrypt<C: KeyIvInit + BlockModeDecrypt>(&self, passphrase: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    fn decrypt<C: KeyIvInit + BlockModeDecrypt>(&self, passphrase: &[u8], iv: &[u8]) -> Option<PrivateKeyDer<'static>> {
         let mut key = vec![0; C::key_size()];
         pbkdf2::derive(self.hmac, self.iterations, self.salt, passphrase, &mut key);
         let mut data = self.data.to_vec();
-        let plain = C::new_from_slices(&key, self.iv).ok()?.decrypt_padded::<Pkcs7>(&mut data).ok()?;
+        let plain = C::new_from_slices(&key, iv).ok()?.decrypt_padded::<Pkcs7>(&mut data).ok()?;
         PrivateKeyDer::try_from(plain.to_vec()).ok()
     }
 }

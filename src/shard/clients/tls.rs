@@ -49,7 +49,7 @@ impl Shard {
     fn user_named_by(&self, certificate: &[u8]) -> Option<Vec<u8>> {
         match self.env.config.tls_auth_clients_user {
             TlsUserField::Off => None,
-            TlsUserField::CommonName => tls::common_name(certificate).map(Vec::from),
+            TlsUserField::CommonName => tls::common_name(certificate),
             TlsUserField::Uri => {
                 let names = tls::uri_names(certificate);
                 let is_user = |name: &&Vec<u8>| self.access.users.get(name).is_some_and(|user| user.is_enabled());

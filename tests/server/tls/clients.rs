@@ -143,6 +143,40 @@ fn a_certificate_logs_its_user_in() {
 }
 
 #[test]
+fn unusual_certificates_are_accepted() {
+    const UUID_OID: &str = "2.25.329800735698586629295641978511506172918";
+    let pki = Pki::new();
+    let extensions = format!("basicConstraints=CA:TRUE,pathlen:2147483647\n{UUID_OID}=ASN1:NULL\n");
+    fs::write(pki.path("odd.ext"), extensions).unwrap();
+    pki.run(&format!("openssl req {NEW_KEY} -subj /CN=odd -keyout odd.key -out request"));
+    pki.run("openssl x509 -req -in request -signkey odd.key -extfile odd.ext -out odd.crt");
+    fs::write(pki.path("teletex.cnf"), "[req]\nstring_mask=MASK:4\ndistinguished_name=dn\n[dn]\n").unwrap();
+    pki.run(&format!("openssl req {NEW_KEY} -config teletex.cnf -subj /CN=bob -keyout bob.key -out request"));
+    let server = pki.basalt(&["--dir", &pki.path(""), "--tls-ca-cert-file", &pki.path("odd.crt")]);
+    let mut admin = server.conn();
+    admin.ok("ACL SETUSER bob on +@all");
+    admin.ok("CONFIG SET tls-auth-clients-user CN");
+    let long = "7A".repeat(30);
+    for (serial, shown) in [(format!("0x{long}"), long.as_str()), ("-2".to_owned(), "FE")] {
+        pki.run(&format!("openssl x509 -req -in request -CA odd.crt -CAkey odd.key -set_serial {serial} -out bob.crt"));
+        assert_eq!(pki.connect(server.port + 1, "-cert bob.crt -key bob.key").cmd("ACL WHOAMI").text(), "bob");
+        admin.ok("CONFIG SET tls-client-cert-file bob.crt tls-client-key-file bob.key");
+        assert_eq!(info_field(&mut admin, "tls_client_cert_serial").unwrap(), shown);
+    }
+}
+
+#[test]
+fn keys_are_decrypted_with_every_supported_cipher_and_hash() {
+    let pki = Pki::new();
+    let server = pki.basalt(&["--dir", &pki.path("")]);
+    for (cipher, hash) in [("aes128", "SHA1"), ("aes192", "SHA256"), ("aes256", "SHA384"), ("aes256", "SHA512")] {
+        let options = format!("-v2 {cipher} -v2prf hmacWith{hash} -passout pass:right");
+        pki.run(&format!("openssl pkcs8 -topk8 {options} -in server.key -out {hash}.key"));
+        server.conn().ok(&format!("CONFIG SET tls-key-file {hash}.key tls-key-file-pass right"));
+    }
+}
+
+#[test]
 fn the_healthcheck_speaks_tls() {
     let (pki, foreign) = (Pki::new(), Pki::new());
     let server = pki.basalt(&[]);
