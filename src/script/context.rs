@@ -104,32 +104,40 @@ pub struct Context {
 /// Returns the context of the current run. The caller must be executing inside a run.
 #[inline]
 pub unsafe fn current<'a>() -> &'a Context {
-    &*CURRENT.get()
+    // SAFETY: the host points `CURRENT` at a run's context while that run executes.
+    unsafe { &*CURRENT.get() }
 }
 
 impl Context {
     #[inline]
     pub unsafe fn suspend(&self, l: State, why: Suspension) {
         self.suspended_in.set(l);
-        (*self.yielder.get()).suspend(why);
-        if self.vm.arguments_owner.get() != self.thread && self.settings.kind == Kind::Script {
-            self.publish_arguments(l);
+        // SAFETY: the yielder is on this run's native stack, which is executing. After the switch back, `l` runs again.
+        unsafe {
+            (*self.yielder.get()).suspend(why);
+            if self.vm.arguments_owner.get() != self.thread && self.settings.kind == Kind::Script {
+                self.publish_arguments(l);
+            }
         }
     }
 
     /// Sets the globals `KEYS` and `ARGV` to this run's tables.
     unsafe fn publish_arguments(&self, l: State) {
-        for (name, table) in [Slot::Keys, Slot::Argv].into_iter().zip(&self.arguments) {
-            name.push(l);
-            lua_rawgeti_(l, LUA_REGISTRYINDEX, table.index);
-            lua_rawset(l, LUA_GLOBALSINDEX);
+        // SAFETY: each iteration pushes a key and a value and stores them in the globals, which are a table.
+        unsafe {
+            for (name, table) in [Slot::Keys, Slot::Argv].into_iter().zip(&self.arguments) {
+                name.push(l);
+                lua_rawgeti_(l, LUA_REGISTRYINDEX, table.index);
+                lua_rawset(l, LUA_GLOBALSINDEX);
+            }
         }
         self.vm.arguments_owner.set(self.thread);
     }
 
     /// Ends the run in a way that the script cannot catch.
     pub unsafe fn out_of_memory(&self, l: State) -> ! {
-        self.suspend(l, Suspension::OutOfMemory);
+        // SAFETY: by the shared contract no frame needs to be dropped, so the stack may be abandoned.
+        unsafe { self.suspend(l, Suspension::OutOfMemory) };
         unreachable!("a run that is out of memory is not resumed")
     }
 }
@@ -138,8 +146,11 @@ impl Context {
 /// free stack slots.
 #[inline]
 pub unsafe fn charge(l: State, bytes: usize) {
-    if current().vm.heap.spend(bytes) {
-        checkpoint(l);
+    // SAFETY: the caller is inside a run and allows a suspension here.
+    unsafe {
+        if current().vm.heap.spend(bytes) {
+            checkpoint(l);
+        }
     }
 }
 
@@ -148,31 +159,37 @@ pub unsafe fn charge(l: State, bytes: usize) {
 #[inline]
 pub unsafe fn may_recurse() -> bool {
     let marker = 0u8;
-    (&raw const marker).addr() > current().recursion_floor
+    // SAFETY: the caller is inside a run.
+    (&raw const marker).addr() > unsafe { current() }.recursion_floor
 }
 
 /// Enforces the memory limit, and yields so that the host can check the time.
 #[cold]
 pub unsafe fn checkpoint(l: State) {
-    let context = current();
-    let heap = &context.vm.heap;
-    if heap.needs_collection() && !heap.collect(l) {
-        context.out_of_memory(l);
+    // SAFETY: `l` is the running thread of the current run, and only references live across the suspension.
+    unsafe {
+        let context = current();
+        let heap = &context.vm.heap;
+        if heap.needs_collection() && !heap.collect(l) {
+            context.out_of_memory(l);
+        }
+        context.suspend(l, Suspension::Tick);
+        schedule_checkpoint(l, heap);
     }
-    context.suspend(l, Suspension::Tick);
-    schedule_checkpoint(l, heap);
 }
 
 #[inline]
 pub unsafe fn schedule_checkpoint(l: State, heap: &Heap) {
     // The hook must not raise errors, because Lua would run an `xpcall` handler with hooks disabled.
     unsafe extern "C-unwind" fn hook(l: State, _: *mut lua_Debug) {
-        checkpoint(l);
+        // SAFETY: the hook is set only on threads that execute inside a run, and Lua reserves stack slots for it.
+        unsafe { checkpoint(l) };
     }
     let instructions = match heap.used() / TICK_SCALE_BYTES {
         0 => TICK_INSTRUCTIONS,
         scale => (TICK_INSTRUCTIONS / scale).max(MIN_TICK_INSTRUCTIONS),
     };
     heap.renew_budget();
-    lua_sethook(l, Some(hook), LUA_MASKCOUNT, instructions as c_int);
+    // SAFETY: only sets fields of the live thread `l`.
+    unsafe { lua_sethook(l, Some(hook), LUA_MASKCOUNT, instructions as c_int) };
 }

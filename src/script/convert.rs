@@ -16,25 +16,32 @@ const MAX_CALL_BYTES: usize = i32::MAX as usize;
 /// Moves all stack values into the context's buffers as a command. Returns an error message on failure.
 #[inline]
 pub unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static str> {
-    let Buffers { words, spans, reply } = &mut *context.buffers.get();
+    // SAFETY: the script owns the buffers, and this function does not suspend.
+    let Buffers { words, spans, reply } = unsafe { &mut *context.buffers.get() };
     words.clear();
     spans.clear();
     reply.clear();
     let max_bytes = context.vm.heap.limit().min(MAX_CALL_BYTES);
-    for index in 1..lua_gettop(l) + 1 {
+    // SAFETY: only reads the stack's height.
+    let count = unsafe { lua_gettop(l) };
+    for index in 1..count + 1 {
         let start = words.len();
-        if lua_type(l, index) == LUA_TNUMBER {
-            write_number(words, lua_tonumber(l, index));
-        } else {
-            let word = to_bytes(l, index).ok_or("Lua redis lib command arguments must be strings or integers")?;
-            if start + word.len() > max_bytes {
-                return Err("The arguments of the command exceed the memory limit of the Lua interpreter");
+        // SAFETY: `index` is on the stack, and the string is copied before it is popped.
+        unsafe {
+            if lua_type(l, index) == LUA_TNUMBER {
+                write_number(words, lua_tonumber(l, index));
+            } else {
+                let word = to_bytes(l, index).ok_or("Lua redis lib command arguments must be strings or integers")?;
+                if start + word.len() > max_bytes {
+                    return Err("The arguments of the command exceed the memory limit of the Lua interpreter");
+                }
+                words.extend_from_slice(word);
             }
-            words.extend_from_slice(word);
         }
         spans.push(Span::inline(start, words.len() - start));
     }
-    lua_settop(l, 0);
+    // SAFETY: no slice of the arguments is left.
+    unsafe { lua_settop(l, 0) };
     context.vm.heap.spend(words.len());
     if spans.is_empty() { Err("Please specify at least one argument for this redis lib call") } else { Ok(()) }
 }
@@ -53,7 +60,8 @@ fn write_number(out: &mut Vec<u8>, number: f64) {
 /// Returns the host's reply to a call as one contiguous slice.
 #[inline]
 pub unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
-    let Buffers { words, reply, .. } = &mut *context.buffers.get();
+    // SAFETY: the script owns the buffers. The host does not access them during a tick.
+    let Buffers { words, reply, .. } = unsafe { &mut *context.buffers.get() };
     if reply.attached.is_empty() {
         return &reply.buf;
     }
@@ -64,10 +72,12 @@ pub unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
         from = *offset;
         loop {
             if words.len() + part.len() > context.vm.heap.limit() {
-                context.out_of_memory(l);
+                // SAFETY: this frame holds only references.
+                unsafe { context.out_of_memory(l) };
             }
             words.extend_from_slice(part);
-            charge(l, part.len());
+            // SAFETY: the pieces belong to the context, so a suspension leaks nothing.
+            unsafe { charge(l, part.len()) };
             if !part.has_more() {
                 break;
             }
@@ -82,128 +92,153 @@ pub unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
 /// Parses one RESP value from `input` and pushes it.
 pub unsafe fn push_reply(l: State, input: &mut &[u8]) {
     let line_end = input.iter().position(|byte| *byte == b'\r').unwrap_or(input.len());
-    let [kind, line @ ..] = take_line(l, input, line_end) else { malformed(l) };
-    let integer = || parse_i64(line).unwrap_or_else(|| malformed(l));
-    let double = || str::from_utf8(line).ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| malformed(l));
-    charge(l, STEP);
-    match kind {
-        b':' => lua_pushnumber(l, parse_i64(line).map_or_else(double, |integer| integer as f64)),
-        b'$' | b'*' if line == b"-1" => lua_pushboolean(l, 0),
-        b'$' => push_bytes(l, take_line(l, input, integer() as usize)),
-        b'+' => Slot::Ok.table(l, || push_bytes(l, line)),
-        b'-' => {
-            push_coded_error(l, line);
-            Slot::Counted.push(l);
-            lua_pushboolean(l, 1);
-            lua_rawset(l, -3);
-        }
-        b'*' => {
-            let len = c_int::try_from(integer()).unwrap_or_else(|_| malformed(l));
-            check_nesting(l);
-            lua_createtable(l, len, 0);
-            for index in 0..len {
-                push_reply(l, input);
-                lua_rawseti_(l, -2, index + 1);
+    // SAFETY: each arm pushes one value, and `check_nesting` reserves both stacks before each level of recursion.
+    // `input` is in the context's buffers, which outlive a suspension.
+    unsafe {
+        let [kind, line @ ..] = take_line(l, input, line_end) else { malformed(l) };
+        let integer = || parse_i64(line).unwrap_or_else(|| malformed(l));
+        let double = || str::from_utf8(line).ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| malformed(l));
+        charge(l, STEP);
+        match kind {
+            b':' => lua_pushnumber(l, parse_i64(line).map_or_else(double, |integer| integer as f64)),
+            b'$' | b'*' if line == b"-1" => lua_pushboolean(l, 0),
+            b'$' => push_bytes(l, take_line(l, input, integer() as usize)),
+            b'+' => Slot::Ok.table(l, || push_bytes(l, line)),
+            b'-' => {
+                push_coded_error(l, line);
+                Slot::Counted.push(l);
+                lua_pushboolean(l, 1);
+                lua_rawset(l, -3);
             }
+            b'*' => {
+                let len = c_int::try_from(integer()).unwrap_or_else(|_| malformed(l));
+                check_nesting(l);
+                lua_createtable(l, len, 0);
+                for index in 0..len {
+                    push_reply(l, input);
+                    lua_rawseti_(l, -2, index + 1);
+                }
+            }
+            b'%' => Slot::Map.table(l, || push_pairs(l, input, integer(), push_reply)),
+            b'~' => Slot::Set.table(l, || push_pairs(l, input, integer(), |l, _| lua_pushboolean(l, 1))),
+            b'|' => {
+                push_pairs(l, input, integer(), push_reply);
+                lua_pop(l, 1);
+                push_reply(l, input);
+            }
+            b'_' => lua_pushnil(l),
+            b'#' => lua_pushboolean(l, (line == b"t").into()),
+            b',' => Slot::Double.table(l, || lua_pushnumber(l, double())),
+            b'(' => Slot::BigNumber.table(l, || push_bytes(l, line)),
+            b'=' => Slot::Verbatim.table(l, || {
+                let Some((format, text)) = take_line(l, input, integer() as usize).split_at_checked(4) else {
+                    malformed(l)
+                };
+                Slot::String.table(l, || push_bytes(l, text));
+                Slot::Format.push(l);
+                push_bytes(l, &format[..3]);
+                lua_rawset(l, -3);
+            }),
+            _ => malformed(l),
         }
-        b'%' => Slot::Map.table(l, || push_pairs(l, input, integer(), push_reply)),
-        b'~' => Slot::Set.table(l, || push_pairs(l, input, integer(), |l, _| lua_pushboolean(l, 1))),
-        b'|' => {
-            push_pairs(l, input, integer(), push_reply);
-            lua_pop(l, 1);
-            push_reply(l, input);
-        }
-        b'_' => lua_pushnil(l),
-        b'#' => lua_pushboolean(l, (line == b"t").into()),
-        b',' => Slot::Double.table(l, || lua_pushnumber(l, double())),
-        b'(' => Slot::BigNumber.table(l, || push_bytes(l, line)),
-        b'=' => Slot::Verbatim.table(l, || {
-            let Some((format, text)) = take_line(l, input, integer() as usize).split_at_checked(4) else {
-                malformed(l)
-            };
-            Slot::String.table(l, || push_bytes(l, text));
-            Slot::Format.push(l);
-            push_bytes(l, &format[..3]);
-            lua_rawset(l, -3);
-        }),
-        _ => malformed(l),
     }
 }
 
 unsafe fn push_pairs(l: State, input: &mut &[u8], count: i64, push_value: unsafe fn(State, &mut &[u8])) {
-    check_nesting(l);
-    lua_newtable(l);
-    for _ in 0..count {
-        push_reply(l, input);
-        push_value(l, input);
-        lua_rawset(l, -3);
+    // SAFETY: `check_nesting` reserves the slots. A key and a value are pushed above the table for each `lua_rawset`.
+    unsafe {
+        check_nesting(l);
+        lua_newtable(l);
+        for _ in 0..count {
+            push_reply(l, input);
+            push_value(l, input);
+            lua_rawset(l, -3);
+        }
     }
 }
 
 /// Raises an error unless both stacks have room for one more level of a reply.
 unsafe fn check_nesting(l: State) {
-    if !may_recurse() || lua_checkstack(l, LEVEL_SLOTS) == 0 {
-        raise(l, "stack overflow (reply is nested too deeply)");
+    // SAFETY: replies are converted inside a run, and this frame owns nothing.
+    unsafe {
+        if !may_recurse() || lua_checkstack(l, LEVEL_SLOTS) == 0 {
+            raise(l, "stack overflow (reply is nested too deeply)");
+        }
     }
 }
 
 /// Consumes `len` bytes and a CRLF from `input`.
 #[inline]
 unsafe fn take_line<'a>(l: State, input: &mut &'a [u8], len: usize) -> &'a [u8] {
-    let Some((line, [_, _, rest @ ..])) = input.split_at_checked(len) else { malformed(l) };
+    // SAFETY: this frame owns nothing that the error would skip.
+    let Some((line, [_, _, rest @ ..])) = input.split_at_checked(len) else { unsafe { malformed(l) } };
     *input = rest;
     line
 }
 
 #[cold]
 unsafe fn malformed(l: State) -> ! {
-    raise_error(l, "The reply of the command cannot be converted to a Lua value")
+    // SAFETY: the shared contract allows an error here.
+    unsafe { raise_error(l, "The reply of the command cannot be converted to a Lua value") }
 }
 
 /// Pushes the error table for `CODE message`. A single word is treated as a message with the code `ERR`.
 pub unsafe fn push_coded_error(l: State, text: &[u8]) {
     let text = c_string(text);
-    match text.iter().position(|byte| *byte == b' ') {
-        Some(space) => push_error_parts(l, &text[..=space], &text[space + 1..]),
-        None => push_error_parts(l, b"ERR ", text),
+    // SAFETY: `text` stays valid while it is copied, because nothing is popped and nothing suspends.
+    unsafe {
+        match text.iter().position(|byte| *byte == b' ') {
+            Some(space) => push_error_parts(l, &text[..=space], &text[space + 1..]),
+            None => push_error_parts(l, b"ERR ", text),
+        }
     }
 }
 
 pub unsafe fn push_error(l: State, message: &str) {
-    push_error_parts(l, b"ERR ", message.as_bytes());
+    // SAFETY: the shared contract provides the four slots that this needs.
+    unsafe { push_error_parts(l, b"ERR ", message.as_bytes()) };
 }
 
 pub unsafe fn raise_error(l: State, message: &str) -> ! {
-    push_error(l, message);
-    lua_error(l)
+    // SAFETY: `push_error` leaves the error value on top.
+    unsafe {
+        push_error(l, message);
+        lua_error(l)
+    }
 }
 
 unsafe fn push_error_parts(l: State, code: &[u8], mut message: &[u8]) {
     while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = message {
         message = rest;
     }
-    Slot::Err.table(l, || {
-        push_bytes(l, code);
-        push_bytes(l, message);
-        lua_concat(l, 2);
-    });
+    // SAFETY: the closure joins its two strings into the one value that `table` expects.
+    unsafe {
+        Slot::Err.table(l, || {
+            push_bytes(l, code);
+            push_bytes(l, message);
+            lua_concat(l, 2);
+        });
+    }
 }
 
 /// Returns whether the error table at the absolute index `table` came from a command, and so is already counted in the
 /// error statistics. May push a value.
 pub unsafe fn is_counted(l: State, table: c_int) -> bool {
-    Slot::Counted.field(l, table, LUA_TBOOLEAN) && lua_toboolean(l, -1) != 0
+    // SAFETY: `table` is a table, and `field` pushes the flag when it returns true.
+    unsafe { Slot::Counted.field(l, table, LUA_TBOOLEAN) && lua_toboolean(l, -1) != 0 }
 }
 
 /// Pops the script's result and writes it as the reply. Calls no metamethods.
 #[inline]
 pub unsafe fn write_result(l: State, context: &Context) {
-    let reply = &mut (*context.buffers.get()).reply;
+    // SAFETY: the script owns the buffers until the run ends.
+    let reply = unsafe { &mut (*context.buffers.get()).reply };
     reply.clear();
     let max_bytes = context.settings.max_reply_bytes.min(context.vm.heap.limit());
     let mut encoder =
         Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).with_limit(max_bytes) };
-    if encoder.value().is_none() {
+    // SAFETY: the result is on top, and the encoder has no destructor.
+    if unsafe { encoder.value() }.is_none() {
         context.settings.failed_in_call.set(false);
         encoder.out.out().clear();
         encoder.out.error(REPLY_TOO_LARGE);
@@ -220,54 +255,64 @@ struct Encoder<'a> {
 impl<'a> Encoder<'a> {
     /// Pops a value and writes it.
     unsafe fn value(&mut self) -> Option<()> {
-        let (l, index) = (self.l, lua_gettop(self.l));
-        charge(l, STEP);
-        match lua_type(l, index) {
-            LUA_TSTRING => {
-                let text = self.text(index)?;
-                self.out.bulk(text);
+        // SAFETY: the value stays at `index` until it is written. A table is entered only after `lua_checkstack`
+        // succeeds.
+        unsafe {
+            let (l, index) = (self.l, lua_gettop(self.l));
+            charge(l, STEP);
+            match lua_type(l, index) {
+                LUA_TSTRING => {
+                    let text = self.text(index)?;
+                    self.out.bulk(text);
+                }
+                LUA_TNUMBER => self.out.int(truncate(lua_tonumber(l, index))),
+                LUA_TBOOLEAN => match (self.context.settings.proto.get(), lua_toboolean(l, index) != 0) {
+                    (Proto::Resp3, value) => self.out.bool(value),
+                    (Proto::Resp2, true) => self.out.int(1),
+                    (Proto::Resp2, false) => self.out.null(),
+                },
+                LUA_TTABLE if lua_checkstack(l, LEVEL_SLOTS) == 0 => self.out.error("ERR reached lua stack limit"),
+                LUA_TTABLE => self.table(index)?,
+                _ => self.out.null(),
             }
-            LUA_TNUMBER => self.out.int(truncate(lua_tonumber(l, index))),
-            LUA_TBOOLEAN => match (self.context.settings.proto.get(), lua_toboolean(l, index) != 0) {
-                (Proto::Resp3, value) => self.out.bool(value),
-                (Proto::Resp2, true) => self.out.int(1),
-                (Proto::Resp2, false) => self.out.null(),
-            },
-            LUA_TTABLE if lua_checkstack(l, LEVEL_SLOTS) == 0 => self.out.error("ERR reached lua stack limit"),
-            LUA_TTABLE => self.table(index)?,
-            _ => self.out.null(),
+            lua_settop(l, index - 1);
         }
-        lua_settop(l, index - 1);
         self.out.room().map(drop)
     }
 
     unsafe fn text(&self, index: c_int) -> Option<&'a [u8]> {
-        let text = to_bytes(self.l, index).unwrap_or_default();
-        charge(self.l, text.len());
-        (text.len() <= self.out.room()?).then_some(text)
+        // SAFETY: the caller keeps the string at `index` while it uses the slice.
+        unsafe {
+            let text = to_bytes(self.l, index).unwrap_or_default();
+            charge(self.l, text.len());
+            (text.len() <= self.out.room()?).then_some(text)
+        }
     }
 
     unsafe fn table(&mut self, table: c_int) -> Option<()> {
         let l = self.l;
-        if self.tagged_scalar(table)? {
-            return Some(());
-        }
-        for tag in [Slot::Map, Slot::Set] {
-            if tag.field(l, table, LUA_TTABLE) {
-                return self.entries(tag);
+        // SAFETY: `value` checked that `table` is a table and reserved `LEVEL_SLOTS`. It also pops what is left here.
+        unsafe {
+            if self.tagged_scalar(table)? {
+                return Some(());
             }
-        }
-        let mut len = 0;
-        while lua_rawgeti(l, table, len + 1) != LUA_TNIL {
-            lua_pop(l, 1);
-            charge(l, STEP);
-            len += 1;
-        }
-        lua_settop(l, table);
-        self.out.array(len as usize);
-        for index in 0..len as c_int {
-            lua_rawgeti_(l, table, index + 1);
-            self.value()?;
+            for tag in [Slot::Map, Slot::Set] {
+                if tag.field(l, table, LUA_TTABLE) {
+                    return self.entries(tag);
+                }
+            }
+            let mut len = 0;
+            while lua_rawgeti(l, table, len + 1) != LUA_TNIL {
+                lua_pop(l, 1);
+                charge(l, STEP);
+                len += 1;
+            }
+            lua_settop(l, table);
+            self.out.array(len as usize);
+            for index in 0..len as c_int {
+                lua_rawgeti_(l, table, index + 1);
+                self.value()?;
+            }
         }
         Some(())
     }
@@ -276,38 +321,42 @@ impl<'a> Encoder<'a> {
     #[inline(never)]
     unsafe fn tagged_scalar(&mut self, table: c_int) -> Option<bool> {
         let (l, resp3) = (self.l, self.out.proto() == Proto::Resp3);
-        if Slot::Err.field(l, table, LUA_TSTRING) {
-            let mut text = c_string(self.text(-1)?);
-            while let [rest @ .., b'\r' | b'\n'] = text {
-                text = rest;
-            }
-            self.context.settings.failed_in_call.set(self.out.out().is_empty() && is_counted(l, table));
-            self.out.error(text);
-        } else if Slot::Ok.field(l, table, LUA_TSTRING) {
-            self.line(b"+", c_string(self.text(-1)?));
-        } else if Slot::Double.field(l, table, LUA_TNUMBER) {
-            self.out.double(lua_tonumber(l, -1));
-        } else if Slot::BigNumber.field(l, table, LUA_TSTRING) {
-            let text = self.text(-1)?;
-            if !resp3 {
-                self.line(b"$", itoa::Buffer::new().format(text.len()).as_bytes());
-            }
-            self.line(if resp3 { b"(" } else { b"" }, text);
-        } else if Slot::Verbatim.field(l, table, LUA_TTABLE)
-            && Slot::Format.field(l, table + 1, LUA_TSTRING)
-            && Slot::String.field(l, table + 1, LUA_TSTRING)
-        {
-            let text = self.text(-1)?;
-            if resp3 {
-                let mut format = *b"   :";
-                format[..3].iter_mut().zip(c_string(self.text(-2)?)).for_each(|(place, byte)| *place = *byte);
-                self.line(b"=", itoa::Buffer::new().format(format.len() + text.len()).as_bytes());
-                [&format, text, b"\r\n"].iter().for_each(|part| self.out.raw(part));
+        // SAFETY: a successful `field` pushes a value of the requested type, which stays until `value` resets the
+        // stack.
+        unsafe {
+            if Slot::Err.field(l, table, LUA_TSTRING) {
+                let mut text = c_string(self.text(-1)?);
+                while let [rest @ .., b'\r' | b'\n'] = text {
+                    text = rest;
+                }
+                self.context.settings.failed_in_call.set(self.out.out().is_empty() && is_counted(l, table));
+                self.out.error(text);
+            } else if Slot::Ok.field(l, table, LUA_TSTRING) {
+                self.line(b"+", c_string(self.text(-1)?));
+            } else if Slot::Double.field(l, table, LUA_TNUMBER) {
+                self.out.double(lua_tonumber(l, -1));
+            } else if Slot::BigNumber.field(l, table, LUA_TSTRING) {
+                let text = self.text(-1)?;
+                if !resp3 {
+                    self.line(b"$", itoa::Buffer::new().format(text.len()).as_bytes());
+                }
+                self.line(if resp3 { b"(" } else { b"" }, text);
+            } else if Slot::Verbatim.field(l, table, LUA_TTABLE)
+                && Slot::Format.field(l, table + 1, LUA_TSTRING)
+                && Slot::String.field(l, table + 1, LUA_TSTRING)
+            {
+                let text = self.text(-1)?;
+                if resp3 {
+                    let mut format = *b"   :";
+                    format[..3].iter_mut().zip(c_string(self.text(-2)?)).for_each(|(place, byte)| *place = *byte);
+                    self.line(b"=", itoa::Buffer::new().format(format.len() + text.len()).as_bytes());
+                    [&format, text, b"\r\n"].iter().for_each(|part| self.out.raw(part));
+                } else {
+                    self.out.bulk(text);
+                }
             } else {
-                self.out.bulk(text);
+                return Some(false);
             }
-        } else {
-            return Some(false);
         }
         Some(true)
     }
@@ -316,26 +365,30 @@ impl<'a> Encoder<'a> {
     unsafe fn entries(&mut self, tag: Slot) -> Option<()> {
         let (l, is_map) = (self.l, matches!(tag, Slot::Map));
         let mut count = 0;
-        lua_pushnil(l);
-        while lua_next(l, -2) != 0 {
-            lua_pop(l, 1);
-            charge(l, STEP);
-            count += 1;
-        }
-        if is_map {
-            self.out.map(count)
-        } else {
-            self.out.set(count)
-        }
-        lua_pushnil(l);
-        for _ in 0..count {
-            // Another run of the same library can change the table during a tick.
-            if lua_next(l, -2) == 0 {
-                raise_error(l, "The table was changed while it was converted to a reply");
+        // SAFETY: the table is below the key for each `lua_next`, because `value` pops the copy of the key and the
+        // value.
+        unsafe {
+            lua_pushnil(l);
+            while lua_next(l, -2) != 0 {
+                lua_pop(l, 1);
+                charge(l, STEP);
+                count += 1;
             }
-            lua_pushvalue(l, -2);
-            self.value()?;
-            if is_map { self.value()? } else { lua_pop(l, 1) }
+            if is_map {
+                self.out.map(count)
+            } else {
+                self.out.set(count)
+            }
+            lua_pushnil(l);
+            for _ in 0..count {
+                // Another run of the same library can change the table during a tick.
+                if lua_next(l, -2) == 0 {
+                    raise_error(l, "The table was changed while it was converted to a reply");
+                }
+                lua_pushvalue(l, -2);
+                self.value()?;
+                if is_map { self.value()? } else { lua_pop(l, 1) }
+            }
         }
         Some(())
     }

@@ -60,114 +60,142 @@ const NAMES: [(Slot, &str); 15] = [
 
 impl Slot {
     pub unsafe fn reserve_all(l: State) {
-        // Index 0 is the free list of `luaL_unref`, which never allocates once that exists.
-        for index in 0..=Slot::LoadGlobals as c_int {
-            lua_pushinteger(l, 0);
-            lua_rawseti_(l, LUA_REGISTRYINDEX, index);
-        }
-        for (slot, name) in NAMES {
-            push_bytes(l, name.as_bytes());
-            slot.store(l);
+        // SAFETY: each value is popped into the registry right after it is pushed.
+        unsafe {
+            // Index 0 is the free list of `luaL_unref`, which never allocates once that exists.
+            for index in 0..=Slot::LoadGlobals as c_int {
+                lua_pushinteger(l, 0);
+                lua_rawseti_(l, LUA_REGISTRYINDEX, index);
+            }
+            for (slot, name) in NAMES {
+                push_bytes(l, name.as_bytes());
+                slot.store(l);
+            }
         }
     }
 
     #[inline]
     pub unsafe fn push(self, l: State) {
-        lua_rawgeti_(l, LUA_REGISTRYINDEX, self as c_int);
+        // SAFETY: a raw read of the registry raises nothing and needs one free slot.
+        unsafe { lua_rawgeti_(l, LUA_REGISTRYINDEX, self as c_int) };
     }
 
     /// Pops a value into this slot.
     pub unsafe fn store(self, l: State) {
-        lua_rawseti_(l, LUA_REGISTRYINDEX, self as c_int);
+        // SAFETY: the caller has pushed the value.
+        unsafe { lua_rawseti_(l, LUA_REGISTRYINDEX, self as c_int) };
     }
 
     /// Pushes the field with this slot's name from the table at the absolute index `table`, if it has type `kind`.
     /// Returns whether it did.
     #[inline]
     pub unsafe fn field(self, l: State, table: c_int, kind: c_int) -> bool {
-        self.push(l);
-        let found = lua_rawget(l, table) == kind;
-        if !found {
-            lua_pop(l, 1);
+        // SAFETY: `table` is absolute, so it still names the table after the key is pushed.
+        unsafe {
+            self.push(l);
+            let found = lua_rawget(l, table) == kind;
+            if !found {
+                lua_pop(l, 1);
+            }
+            found
         }
-        found
     }
 
     /// Pushes a table with a single field that has this slot's name. `value` pushes the field's value.
     #[inline]
     pub unsafe fn table(self, l: State, value: impl FnOnce()) {
-        lua_createtable(l, 0, 1);
-        self.push(l);
-        value();
-        lua_rawset(l, -3);
+        // SAFETY: `value` pushes one value, which leaves the new table at -3.
+        unsafe {
+            lua_createtable(l, 0, 1);
+            self.push(l);
+            value();
+            lua_rawset(l, -3);
+        }
     }
 }
 
 #[inline]
 pub unsafe fn push_bytes(l: State, bytes: &[u8]) {
-    lua_pushlstring_(l, if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() }, bytes.len());
+    // SAFETY: the pointer is valid for `bytes.len()` bytes, and Lua copies them.
+    unsafe { lua_pushlstring_(l, if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() }, bytes.len()) };
 }
 
 /// Returns the string at `index`. A number is converted in place.
 #[inline]
 pub unsafe fn to_bytes<'a>(l: State, index: c_int) -> Option<&'a [u8]> {
     let mut len = 0;
-    let text = lua_tolstring(l, index, &mut len);
-    (!text.is_null()).then(|| slice::from_raw_parts(text.cast(), len))
+    // SAFETY: Lua accepts a value of any type, and returns null unless it is a string or a number.
+    let text = unsafe { lua_tolstring(l, index, &mut len) };
+    // SAFETY: Lua returned `len` bytes, which live while the caller keeps the string.
+    (!text.is_null()).then(|| unsafe { slice::from_raw_parts(text.cast(), len) })
 }
 
 pub unsafe fn check_bytes<'a>(l: State, index: c_int) -> &'a [u8] {
     let mut len = 0;
-    let text = luaL_checklstring(l, index, &mut len);
-    slice::from_raw_parts(text.cast(), len)
+    // SAFETY: `luaL_checklstring` raises or returns `len` bytes, which live while the caller keeps the string.
+    unsafe {
+        let text = luaL_checklstring(l, index, &mut len);
+        slice::from_raw_parts(text.cast(), len)
+    }
 }
 
 /// Raises `text`, prefixed with the position of the calling Lua code.
 pub unsafe fn raise(l: State, text: &str) -> ! {
-    luaL_where(l, 1);
-    push_bytes(l, text.as_bytes());
-    lua_concat(l, 2);
-    lua_error(l)
+    // SAFETY: two strings are pushed and joined, and this frame owns nothing that the error would skip.
+    unsafe {
+        luaL_where(l, 1);
+        push_bytes(l, text.as_bytes());
+        lua_concat(l, 2);
+        lua_error(l)
+    }
 }
 
 /// Sets functions in the table on top. Each gets the value that it replaces as its upvalue, for [`call_replaced`].
 pub unsafe fn set_functions(l: State, functions: &[(&CStr, lua_CFunction)]) {
-    for (name, function) in functions {
-        lua_getfield_(l, -1, name.as_ptr());
-        lua_pushcclosure(l, *function, 1);
-        lua_setfield(l, -2, name.as_ptr());
+    // SAFETY: the table is on top before each iteration, and the closure takes the fetched value as its upvalue.
+    unsafe {
+        for (name, function) in functions {
+            lua_getfield_(l, -1, name.as_ptr());
+            lua_pushcclosure(l, *function, 1);
+            lua_setfield(l, -2, name.as_ptr());
+        }
     }
 }
 
 /// Calls the standard library function that the running function replaces. The replaced function must have no upvalues.
 pub unsafe fn call_replaced(l: State) -> c_int {
-    lua_tocfunction(l, lua_upvalueindex(1)).expect("a function of Lua's library was replaced")(l)
+    // SAFETY: the replaced function has no upvalues, so it can run in this frame on the same arguments.
+    unsafe { lua_tocfunction(l, lua_upvalueindex(1)).expect("a function of Lua's library was replaced")(l) }
 }
 
 /// Compiles `source` with the environment `env`. Pushes the function or the error message, and returns Lua's status.
 pub unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int {
-    if source.len() > MAX_SOURCE_BYTES {
-        push_bytes(l, b"source text is too long");
-        return LUA_ERRSYNTAX;
+    // SAFETY: `source` and `name` outlive the loads. Each load pushes one value: the function or the message.
+    unsafe {
+        if source.len() > MAX_SOURCE_BYTES {
+            push_bytes(l, b"source text is too long");
+            return LUA_ERRSYNTAX;
+        }
+        // Reject bytecode: after a space, its first byte is a syntax error.
+        let source = if source.starts_with(b"\x1b") { b" \x1b" } else { source };
+        // The parser does not anchor the chunk's name (CVE-2025-49844). The step restarts the collector.
+        let before_kb = lua_gc(l, LUA_GCCOUNT, 0);
+        lua_gc(l, LUA_GCSTOP, 0);
+        let load = |source: &[u8]| luaL_loadbuffer(l, source.as_ptr().cast(), source.len(), name.as_ptr());
+        let mut status = load(source);
+        if status == LUA_ERRSYNTAX && to_bytes(l, -1).is_some_and(|error| error.ends_with(long_brackets::NESTING_ERROR))
+        {
+            lua_pop(l, 1);
+            // Loading raises no error and does not suspend, so the copy is always dropped.
+            status = load(&long_brackets::raise_levels(source));
+        }
+        lua_gc(l, LUA_GCSTEP, (lua_gc(l, LUA_GCCOUNT, 0) - before_kb).max(0) + 1);
+        if status == LUA_OK {
+            env.push(l);
+            lua_setfenv(l, -2);
+        }
+        status
     }
-    // Reject bytecode: after a space, its first byte is a syntax error.
-    let source = if source.starts_with(b"\x1b") { b" \x1b" } else { source };
-    // The parser does not anchor the chunk's name (CVE-2025-49844). The step restarts the collector.
-    let before_kb = lua_gc(l, LUA_GCCOUNT, 0);
-    lua_gc(l, LUA_GCSTOP, 0);
-    let load = |source: &[u8]| luaL_loadbuffer(l, source.as_ptr().cast(), source.len(), name.as_ptr());
-    let mut status = load(source);
-    if status == LUA_ERRSYNTAX && to_bytes(l, -1).is_some_and(|error| error.ends_with(long_brackets::NESTING_ERROR)) {
-        lua_pop(l, 1);
-        // Loading raises no error and does not suspend, so the copy is always dropped.
-        status = load(&long_brackets::raise_levels(source));
-    }
-    lua_gc(l, LUA_GCSTEP, (lua_gc(l, LUA_GCCOUNT, 0) - before_kb).max(0) + 1);
-    if status == LUA_OK {
-        env.push(l);
-        lua_setfenv(l, -2);
-    }
-    status
 }
 
 const INLINE_BYTES: usize = 512;
@@ -184,15 +212,12 @@ pub struct Buffer {
 
 impl Buffer {
     pub unsafe fn new(l: State) -> Buffer {
-        lua_pushnil(l);
-        Buffer {
-            l,
-            slot: lua_gettop(l),
-            inline: [0; INLINE_BYTES],
-            spilled: ptr::null_mut(),
-            len: 0,
-            capacity: INLINE_BYTES,
-        }
+        // SAFETY: needs one free slot.
+        let slot = unsafe {
+            lua_pushnil(l);
+            lua_gettop(l)
+        };
+        Buffer { l, slot, inline: [0; INLINE_BYTES], spilled: ptr::null_mut(), len: 0, capacity: INLINE_BYTES }
     }
 
     fn start(&mut self) -> *mut u8 {
@@ -202,29 +227,39 @@ impl Buffer {
     pub unsafe fn reserve(&mut self, more: usize) {
         if more > self.capacity - self.len {
             self.capacity = self.len.saturating_add(more).max(self.capacity / 2 * 3).min(isize::MAX as usize);
-            let block = lua_newuserdata(self.l, self.capacity).cast();
-            ptr::copy_nonoverlapping(self.start(), block, self.len);
-            lua_replace(self.l, self.slot);
-            self.spilled = block;
+            // SAFETY: the new block has room for `len` bytes, and the old one stays in `slot` until they are copied.
+            unsafe {
+                let block = lua_newuserdata(self.l, self.capacity).cast();
+                ptr::copy_nonoverlapping(self.start(), block, self.len);
+                lua_replace(self.l, self.slot);
+                self.spilled = block;
+            }
         }
     }
 
     pub unsafe fn add(&mut self, bytes: &[u8]) {
-        self.reserve(bytes.len());
-        ptr::copy_nonoverlapping(bytes.as_ptr(), self.start().add(self.len), bytes.len());
+        // SAFETY: `reserve` makes room for `bytes`, which cannot borrow from this buffer.
+        unsafe {
+            self.reserve(bytes.len());
+            ptr::copy_nonoverlapping(bytes.as_ptr(), self.start().add(self.len), bytes.len());
+        }
         self.len += bytes.len();
     }
 
     /// Appends a copy of the first `max_bytes` bytes of the buffer, or of all bytes if there are fewer.
     pub unsafe fn repeat(&mut self, max_bytes: usize) {
         let count = max_bytes.min(self.len);
-        self.reserve(count);
-        let start = self.start();
-        ptr::copy_nonoverlapping(start, start.add(self.len), count);
+        // SAFETY: `reserve` makes room for `count` bytes, and `count <= len`, so the ranges do not overlap.
+        unsafe {
+            self.reserve(count);
+            let start = self.start();
+            ptr::copy_nonoverlapping(start, start.add(self.len), count);
+        }
         self.len += count;
     }
 
     pub unsafe fn bytes(&mut self) -> &[u8] {
-        slice::from_raw_parts(self.start(), self.len)
+        // SAFETY: the first `len` bytes are initialized, and `slot` keeps a spilled block alive.
+        unsafe { slice::from_raw_parts(self.start(), self.len) }
     }
 }

@@ -11,39 +11,34 @@
 //!
 //! # Safety
 //!
-//! The modules that allow `unsafe_op_in_unsafe_fn` consist of calls to Lua's C API. Their `unsafe fn`s share one
-//! contract:
+//! The `unsafe fn`s that call Lua's C API share one contract. A `SAFETY:` comment inside such a function relies on it
+//! and states what else the block needs.
 //! - The `lua_State` is the running thread, inside a protected call, with the stack that the function describes.
+//! - The stack has room for the few values that the function pushes. Lua gives each C function 20 free slots, and code
+//!   that needs more calls `lua_checkstack`.
+//! - Code that uses the run's context, which includes every call of `charge`, executes inside a run. Lua calls the C
+//!   functions of the sandbox only there.
 //! - A Lua error is a `longjmp`, and a suspended run may never be resumed. No frame may own a value with a destructor,
 //!   or hold a `RefCell` borrow, across a call that can raise or suspend.
 //! - A slice of a Lua string is used only while that string is on the stack or in an upvalue.
 
-#[allow(unsafe_op_in_unsafe_fn)]
 mod api;
 mod commands;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod context;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod convert;
 mod engine;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod execute;
 mod heap;
 mod libraries;
 mod libs;
 mod long_brackets;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod lua;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod register_function;
 mod registry;
 mod run;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod sandbox;
 mod shebang;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod stdlib;
-#[allow(unsafe_op_in_unsafe_fn)]
 mod string_table;
 #[cfg(test)]
 mod tests;

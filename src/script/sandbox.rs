@@ -25,174 +25,212 @@ static PROXY_MARK: u8 = 0;
 
 /// Sets up a new state. Its globals become the real table that the script environment proxies.
 pub unsafe fn open(l: State) {
-    lua_gc(l, LUA_GCSETSTEPMUL, COLLECTOR_SPEED_PERCENT);
-    Slot::reserve_all(l);
-    open_libraries(l);
+    // SAFETY: the state is new, so no script can have changed the globals. Each paragraph leaves the stack as it found
+    // it.
+    unsafe {
+        lua_gc(l, LUA_GCSETSTEPMUL, COLLECTOR_SPEED_PERCENT);
+        Slot::reserve_all(l);
+        open_libraries(l);
 
-    lua_newtable(l);
-    for_each_global(l, || {
-        lua_pushvalue(l, -2);
-        lua_insert(l, -2);
-        lua_rawset(l, -4);
-    });
-    lua_pushvalue(l, -1);
-    Slot::FunctionGlobals.store(l);
-    make_environment(l, Kind::Function);
-    Slot::FunctionEnv.store(l);
+        lua_newtable(l);
+        for_each_global(l, || {
+            lua_pushvalue(l, -2);
+            lua_insert(l, -2);
+            lua_rawset(l, -4);
+        });
+        lua_pushvalue(l, -1);
+        Slot::FunctionGlobals.store(l);
+        make_environment(l, Kind::Function);
+        Slot::FunctionEnv.store(l);
 
-    lua_pushvalue(l, LUA_GLOBALSINDEX);
-    for name in [Slot::Keys, Slot::Argv] {
-        name.push(l);
-        lua_pushboolean(l, 0);
-        lua_rawset(l, -3);
-    }
-    make_environment(l, Kind::Script);
-    Slot::ScriptEnv.store(l);
+        lua_pushvalue(l, LUA_GLOBALSINDEX);
+        for name in [Slot::Keys, Slot::Argv] {
+            name.push(l);
+            lua_pushboolean(l, 0);
+            lua_rawset(l, -3);
+        }
+        make_environment(l, Kind::Script);
+        Slot::ScriptEnv.store(l);
 
-    lua_newtable(l);
-    for name in [c"redis", c"server"] {
-        api::push_table(l, Kind::Library);
-        push_bytes(l, name.to_bytes());
-        lua_pushcclosure(l, register_function::register_function, 1);
-        lua_setfield(l, -2, c"register_function".as_ptr());
+        lua_newtable(l);
+        for name in [c"redis", c"server"] {
+            api::push_table(l, Kind::Library);
+            push_bytes(l, name.to_bytes());
+            lua_pushcclosure(l, register_function::register_function, 1);
+            lua_setfield(l, -2, c"register_function".as_ptr());
+            refuse_unknown_names(l);
+            make_proxy(l);
+            lua_setfield(l, -2, name.as_ptr());
+        }
         refuse_unknown_names(l);
-        make_proxy(l);
-        lua_setfield(l, -2, name.as_ptr());
+        Slot::LoadGlobals.store(l);
     }
-    refuse_unknown_names(l);
-    Slot::LoadGlobals.store(l);
 }
 
 unsafe fn open_libraries(l: State) {
-    lua_pushcfunction(l, luaopen_base);
-    lua_call(l, 0, 0);
-    map_globals(l, |name| {
-        if !BASE_NAMES.split(' ').any(|allowed| allowed.as_bytes() == name) {
-            lua_pop(l, 1);
-            lua_pushnil(l);
+    // SAFETY: each opener is called through Lua, as it requires. `luaopen_string` gives strings their metatable.
+    unsafe {
+        lua_pushcfunction(l, luaopen_base);
+        lua_call(l, 0, 0);
+        map_globals(l, |name| {
+            if !BASE_NAMES.split(' ').any(|allowed| allowed.as_bytes() == name) {
+                lua_pop(l, 1);
+                lua_pushnil(l);
+            }
+        });
+        let libraries: [(&CStr, lua_CFunction); 7] = [
+            (c"table", luaopen_table),
+            (c"string", luaopen_string),
+            (c"math", luaopen_math),
+            (c"cjson", libs::cjson::open),
+            (c"cmsgpack", libs::cmsgpack::open),
+            (c"struct", libs::structs::open),
+            (c"bit", libs::bit::open),
+        ];
+        for (name, open) in libraries {
+            lua_pushcfunction(l, open);
+            lua_call(l, 0, 1);
+            lua_setglobal(l, name.as_ptr());
         }
-    });
-    let libraries: [(&CStr, lua_CFunction); 7] = [
-        (c"table", luaopen_table),
-        (c"string", luaopen_string),
-        (c"math", luaopen_math),
-        (c"cjson", libs::cjson::open),
-        (c"cmsgpack", libs::cmsgpack::open),
-        (c"struct", libs::structs::open),
-        (c"bit", libs::bit::open),
-    ];
-    for (name, open) in libraries {
-        lua_pushcfunction(l, open);
-        lua_call(l, 0, 1);
-        lua_setglobal(l, name.as_ptr());
+        stdlib::install(l);
+        map_globals(l, |_| {
+            if lua_istable(l, -1) != 0 {
+                make_proxy(l);
+            }
+        });
+        push_bytes(l, b"");
+        lua_getmetatable(l, -1);
+        show_as_metatable(l, || lua_getglobal_(l, c"string".as_ptr()));
+        lua_pop(l, 2);
     }
-    stdlib::install(l);
-    map_globals(l, |_| {
-        if lua_istable(l, -1) != 0 {
-            make_proxy(l);
-        }
-    });
-    push_bytes(l, b"");
-    lua_getmetatable(l, -1);
-    show_as_metatable(l, || lua_getglobal_(l, c"string".as_ptr()));
-    lua_pop(l, 2);
 }
 
 /// Calls `each` with the name and value of each global on the stack. `each` must pop the value.
 unsafe fn for_each_global(l: State, each: impl Fn()) {
-    lua_pushnil(l);
-    while lua_next(l, LUA_GLOBALSINDEX) != 0 {
-        each();
+    // SAFETY: `each` pops the value, which leaves the key for `lua_next`.
+    unsafe {
+        lua_pushnil(l);
+        while lua_next(l, LUA_GLOBALSINDEX) != 0 {
+            each();
+        }
     }
 }
 
 /// Calls `change` for each global with its value on top of the stack, where `change` may replace it.
 unsafe fn map_globals(l: State, change: impl Fn(&[u8])) {
-    for_each_global(l, || {
-        change(to_bytes(l, -2).unwrap_or_default());
-        lua_setglobal(l, lua_tostring(l, -2));
-    });
+    // SAFETY: all names are strings, so none is converted in place. `lua_next` allows assignments to existing fields.
+    unsafe {
+        for_each_global(l, || {
+            change(to_bytes(l, -2).unwrap_or_default());
+            lua_setglobal(l, lua_tostring(l, -2));
+        });
+    }
 }
 
 /// Adds `redis`, `server` and `_G` to the globals on top, and replaces the table with its proxy.
 unsafe fn make_environment(l: State, kind: Kind) {
-    api::push_table(l, kind);
-    make_proxy(l);
-    lua_pushvalue(l, -1);
-    lua_setfield(l, -3, c"redis".as_ptr());
-    lua_setfield(l, -2, c"server".as_ptr());
-    refuse_unknown_names(l);
-    lua_pushvalue(l, -1);
-    make_proxy(l);
-    lua_getmetatable(l, -1);
-    show_as_metatable(l, || lua_pushcfunction(l, unknown_name));
-    lua_pop(l, 1);
-    lua_pushvalue(l, -1);
-    lua_setfield(l, -3, c"_G".as_ptr());
-    lua_remove(l, -2);
+    // SAFETY: the globals are on top, and `make_proxy` gives the proxy the metatable that is fetched after it.
+    unsafe {
+        api::push_table(l, kind);
+        make_proxy(l);
+        lua_pushvalue(l, -1);
+        lua_setfield(l, -3, c"redis".as_ptr());
+        lua_setfield(l, -2, c"server".as_ptr());
+        refuse_unknown_names(l);
+        lua_pushvalue(l, -1);
+        make_proxy(l);
+        lua_getmetatable(l, -1);
+        show_as_metatable(l, || lua_pushcfunction(l, unknown_name));
+        lua_pop(l, 1);
+        lua_pushvalue(l, -1);
+        lua_setfield(l, -3, c"_G".as_ptr());
+        lua_remove(l, -2);
+    }
 }
 
 /// Hides the metatable on top. `getmetatable` instead returns a read-only table whose `__index` is pushed by `index`.
 unsafe fn show_as_metatable(l: State, index: impl FnOnce()) {
-    Slot::Index.table(l, index);
-    make_proxy(l);
-    lua_setfield(l, -2, c"__metatable".as_ptr());
+    // SAFETY: the metatable is just below the new proxy.
+    unsafe {
+        Slot::Index.table(l, index);
+        make_proxy(l);
+        lua_setfield(l, -2, c"__metatable".as_ptr());
+    }
 }
 
 /// Replaces the table on top by a proxy.
 unsafe fn make_proxy(l: State) {
-    lua_newtable(l);
-    Slot::Index.table(l, || lua_pushvalue(l, -4));
-    lua_pushcfunction(l, refuse_write);
-    lua_setfield(l, -2, c"__newindex".as_ptr());
-    lua_pushboolean(l, 0);
-    lua_setfield(l, -2, c"__metatable".as_ptr());
-    lua_pushboolean(l, 1);
-    lua_rawsetp(l, -2, (&raw const PROXY_MARK).cast());
-    lua_setmetatable(l, -2);
-    lua_remove(l, -2);
+    // SAFETY: inside the closure the stack ends with the real table, the proxy, the metatable and the key.
+    unsafe {
+        lua_newtable(l);
+        Slot::Index.table(l, || lua_pushvalue(l, -4));
+        lua_pushcfunction(l, refuse_write);
+        lua_setfield(l, -2, c"__newindex".as_ptr());
+        lua_pushboolean(l, 0);
+        lua_setfield(l, -2, c"__metatable".as_ptr());
+        lua_pushboolean(l, 1);
+        lua_rawsetp(l, -2, (&raw const PROXY_MARK).cast());
+        lua_setmetatable(l, -2);
+        lua_remove(l, -2);
+    }
 }
 
 unsafe fn refuse_unknown_names(l: State) {
-    Slot::Index.table(l, || lua_pushcfunction(l, unknown_name));
-    lua_setmetatable(l, -2);
+    // SAFETY: the caller's table is just below the new metatable.
+    unsafe {
+        Slot::Index.table(l, || lua_pushcfunction(l, unknown_name));
+        lua_setmetatable(l, -2);
+    }
 }
 
 unsafe extern "C-unwind" fn unknown_name(l: State) -> c_int {
-    if lua_isstring(l, 2) == 0 {
-        raise(l, "Second argument to luaProtectedTableError must be a string or number");
+    // SAFETY: the key is checked to be a string or a number, so `%s` gets a C string.
+    unsafe {
+        if lua_isstring(l, 2) == 0 {
+            raise(l, "Second argument to luaProtectedTableError must be a string or number");
+        }
+        luaL_error(l, c"Script attempted to access nonexistent global variable '%s'".as_ptr(), lua_tostring(l, 2))
     }
-    luaL_error(l, c"Script attempted to access nonexistent global variable '%s'".as_ptr(), lua_tostring(l, 2))
 }
 
 unsafe extern "C-unwind" fn refuse_write(l: State) -> c_int {
-    raise(l, READ_ONLY)
+    // SAFETY: Lua calls metamethods inside a protected call.
+    unsafe { raise(l, READ_ONLY) }
 }
 
 /// Returns whether the first argument is a proxy.
 #[inline]
 pub unsafe fn is_proxy(l: State) -> bool {
-    if lua_getmetatable(l, 1) == 0 {
-        return false;
+    // SAFETY: the metatable and the mark are both popped again.
+    unsafe {
+        if lua_getmetatable(l, 1) == 0 {
+            return false;
+        }
+        let marked = lua_rawgetp(l, -1, (&raw const PROXY_MARK).cast()) != LUA_TNIL;
+        lua_pop(l, 2);
+        marked
     }
-    let marked = lua_rawgetp(l, -1, (&raw const PROXY_MARK).cast()) != LUA_TNIL;
-    lua_pop(l, 2);
-    marked
 }
 
 /// Raises an error unless the first argument is a table that may be changed.
 pub unsafe fn check_writable(l: State) {
-    luaL_checktype(l, 1, LUA_TTABLE);
-    if is_proxy(l) {
-        push_bytes(l, READ_ONLY.as_bytes());
-        lua_error(l);
+    // SAFETY: the error value is pushed before it is raised, and this frame owns nothing.
+    unsafe {
+        luaL_checktype(l, 1, LUA_TTABLE);
+        if is_proxy(l) {
+            push_bytes(l, READ_ONLY.as_bytes());
+            lua_error(l);
+        }
     }
 }
 
 /// Replaces a proxy in the first argument by its real table, which the caller must neither change nor hand out.
 pub unsafe fn resolve_proxy(l: State) {
-    if is_proxy(l) {
-        luaL_getmetafield_(l, 1, c"__index".as_ptr());
-        lua_replace(l, 1);
+    // SAFETY: a proxy's metatable always has `__index`, so one value is pushed.
+    unsafe {
+        if is_proxy(l) {
+            luaL_getmetafield_(l, 1, c"__index".as_ptr());
+            lua_replace(l, 1);
+        }
     }
 }

@@ -92,90 +92,112 @@ pub fn hash(bytes: &[u8]) -> u32 {
 #[unsafe(export_name = "luaS_newlstr")]
 unsafe extern "C-unwind" fn intern(l: *mut Thread, start: *const u8, len: usize) -> *mut StringHeader {
     // Lua passes null for an empty buffer.
-    let bytes = if len == 0 { &[] } else { slice::from_raw_parts(start, len) };
-    let (global, hash) = ((*l).global, hash(bytes));
-    let mut string = *bucket(global, hash);
-    while !string.is_null() {
-        if (*string).hash == hash && slice::from_raw_parts(string.add(1).cast::<u8>(), (*string).len) == bytes {
-            let is_garbage = (*string).marks & !(*global).white & WHITE_MARKS != 0;
-            if is_garbage {
-                (*string).marks ^= WHITE_MARKS;
+    // SAFETY: Lua passes `len` readable bytes.
+    let bytes = if len == 0 { &[] } else { unsafe { slice::from_raw_parts(start, len) } };
+    // SAFETY: `l` is a live thread. A chain holds only allocated strings, each with `len` bytes after its header.
+    unsafe {
+        let (global, hash) = ((*l).global, hash(bytes));
+        let mut string = *bucket(global, hash);
+        while !string.is_null() {
+            if (*string).hash == hash && slice::from_raw_parts(string.add(1).cast::<u8>(), (*string).len) == bytes {
+                let is_garbage = (*string).marks & !(*global).white & WHITE_MARKS != 0;
+                if is_garbage {
+                    (*string).marks ^= WHITE_MARKS;
+                }
+                return string;
             }
-            return string;
+            string = (*string).next;
         }
-        string = (*string).next;
+        create(l, bytes, hash)
     }
-    create(l, bytes, hash)
 }
 
 unsafe fn create(l: *mut Thread, bytes: &[u8], hash: u32) -> *mut StringHeader {
-    let (global, len) = ((*l).global, bytes.len());
-    let string = allocate::<StringHeader>(l, len + 1);
-    let marks = (*global).white & WHITE_MARKS;
-    string.write(StringHeader { next: ptr::null_mut(), kind: LUA_TSTRING as u8, marks, keyword: 0, hash, len });
-    let text = string.add(1).cast::<u8>();
-    text.copy_from_nonoverlapping(bytes.as_ptr(), len);
-    text.add(len).write(0);
-    link(global, string);
-    (*global).string_count += 1;
-    if (*global).string_count > (*global).bucket_count as u32
-        && let Some(doubled) = (*global).bucket_count.checked_mul(2)
-    {
-        resize(l, doubled);
+    // SAFETY: `l` is a live thread.
+    let (global, len) = (unsafe { (*l).global }, bytes.len());
+    // SAFETY: the block has room for the header, the bytes and a terminator. It is linked before `resize` can raise.
+    unsafe {
+        let string = allocate::<StringHeader>(l, len + 1);
+        let marks = (*global).white & WHITE_MARKS;
+        string.write(StringHeader { next: ptr::null_mut(), kind: LUA_TSTRING as u8, marks, keyword: 0, hash, len });
+        let text = string.add(1).cast::<u8>();
+        text.copy_from_nonoverlapping(bytes.as_ptr(), len);
+        text.add(len).write(0);
+        link(global, string);
+        (*global).string_count += 1;
+        if (*global).string_count > (*global).bucket_count as u32
+            && let Some(doubled) = (*global).bucket_count.checked_mul(2)
+        {
+            resize(l, doubled);
+        }
+        string
     }
-    string
 }
 
 #[unsafe(export_name = "luaS_resize")]
 unsafe extern "C-unwind" fn resize(l: *mut Thread, bucket_count: c_int) {
-    let global = (*l).global;
-    if (*global).collector_phase == SWEEPING_STRINGS {
+    // SAFETY: `l` is a live thread.
+    let global = unsafe { (*l).global };
+    // SAFETY: the global state outlives its threads.
+    if unsafe { (*global).collector_phase } == SWEEPING_STRINGS {
         return;
     }
     let bytes = |count: c_int| count as usize * size_of::<*mut StringHeader>();
-    let buckets = luaM_realloc_(l, ptr::null_mut(), 0, bytes(bucket_count)).cast::<*mut StringHeader>();
-    buckets.write_bytes(0, bucket_count as usize);
-    let (old, old_count) = ((*global).buckets, (*global).bucket_count);
-    ((*global).buckets, (*global).bucket_count) = (buckets, bucket_count);
-    for index in 0..old_count as usize {
-        let mut string = *old.add(index);
-        while !string.is_null() {
-            let next = (*string).next;
-            link(global, string);
-            string = next;
+    // SAFETY: the allocation, which may raise, comes before any change. The old array has `old_count` chains and is
+    // freed after all have moved.
+    unsafe {
+        let buckets = luaM_realloc_(l, ptr::null_mut(), 0, bytes(bucket_count)).cast::<*mut StringHeader>();
+        buckets.write_bytes(0, bucket_count as usize);
+        let (old, old_count) = ((*global).buckets, (*global).bucket_count);
+        ((*global).buckets, (*global).bucket_count) = (buckets, bucket_count);
+        for index in 0..old_count as usize {
+            let mut string = *old.add(index);
+            while !string.is_null() {
+                let next = (*string).next;
+                link(global, string);
+                string = next;
+            }
         }
+        luaM_realloc_(l, old.cast(), bytes(old_count), 0);
     }
-    luaM_realloc_(l, old.cast(), bytes(old_count), 0);
 }
 
 /// Creates a userdata. Lua keeps this function in the same object file as the strings.
 #[unsafe(export_name = "luaS_newudata")]
 unsafe extern "C-unwind" fn new_userdata(l: *mut Thread, len: usize, environment: *mut c_void) -> *mut UserdataHeader {
-    let (global, userdata) = ((*l).global, allocate::<UserdataHeader>(l, len));
-    // The collector looks for finalizers only in the part of its list that follows the main thread.
-    let main = (*global).main_thread;
-    let (next, kind, marks) = ((*main).next, LUA_TUSERDATA as u8, (*global).white & WHITE_MARKS);
-    userdata.write(UserdataHeader { next, kind, marks, metatable: ptr::null_mut(), environment, len });
-    (*main).next = userdata.cast();
-    userdata
+    // SAFETY: `l` is a live thread, and the new block is initialized before the collector's list includes it.
+    unsafe {
+        let (global, userdata) = ((*l).global, allocate::<UserdataHeader>(l, len));
+        // The collector looks for finalizers only in the part of its list that follows the main thread.
+        let main = (*global).main_thread;
+        let (next, kind, marks) = ((*main).next, LUA_TUSERDATA as u8, (*global).white & WHITE_MARKS);
+        userdata.write(UserdataHeader { next, kind, marks, metatable: ptr::null_mut(), environment, len });
+        (*main).next = userdata.cast();
+        userdata
+    }
 }
 
 /// Allocates a header and `payload_bytes` after it, or raises a Lua error.
 unsafe fn allocate<Header>(l: *mut Thread, payload_bytes: usize) -> *mut Header {
-    match payload_bytes.checked_add(size_of::<Header>()) {
-        Some(bytes) => luaM_realloc_(l, ptr::null_mut(), 0, bytes).cast(),
-        None => luaM_toobig(l).cast(),
+    // SAFETY: `l` is a live thread, and the callers allocate only while the table is consistent.
+    unsafe {
+        match payload_bytes.checked_add(size_of::<Header>()) {
+            Some(bytes) => luaM_realloc_(l, ptr::null_mut(), 0, bytes).cast(),
+            None => luaM_toobig(l).cast(),
+        }
     }
 }
 
 #[inline]
 unsafe fn bucket(global: *mut Global, hash: u32) -> *mut *mut StringHeader {
-    (*global).buckets.add(hash as usize & ((*global).bucket_count as usize - 1))
+    // SAFETY: the count is a power of two, so the mask keeps the index within the array.
+    unsafe { (*global).buckets.add(hash as usize & ((*global).bucket_count as usize - 1)) }
 }
 
 #[inline]
 unsafe fn link(global: *mut Global, string: *mut StringHeader) {
-    (*string).next = bucket(global, (*string).hash).replace(string);
+    // SAFETY: `string` has an initialized header and is in no chain of the current array.
+    unsafe { (*string).next = bucket(global, (*string).hash).replace(string) };
 }
 
 #[cfg(test)]

@@ -16,71 +16,87 @@ unsafe extern "C-unwind" {
 }
 
 unsafe extern "C-unwind" fn running(l: State) -> c_int {
-    if l == current().thread {
-        lua_pushnil(l);
-    } else {
-        lua_pushthread(l);
+    // SAFETY: Lua calls this inside a run. One value is pushed.
+    unsafe {
+        if l == current().thread {
+            lua_pushnil(l);
+        } else {
+            lua_pushthread(l);
+        }
     }
     1
 }
 
 unsafe extern "C-unwind" fn resume(l: State) -> c_int {
-    let thread = lua_tothread(l, 1);
-    luaL_argcheck(l, (!thread.is_null()).into(), 1, c"coroutine expected".as_ptr());
-    let succeeded = transfer(l, thread, lua_gettop(l) - 1);
-    lua_pushboolean(l, succeeded.into());
-    lua_replace(l, 1);
-    lua_gettop(l)
+    // SAFETY: `thread` is checked and stays at index 1 during the transfer, which leaves a slot free for the status.
+    unsafe {
+        let thread = lua_tothread(l, 1);
+        luaL_argcheck(l, (!thread.is_null()).into(), 1, c"coroutine expected".as_ptr());
+        let succeeded = transfer(l, thread, lua_gettop(l) - 1);
+        lua_pushboolean(l, succeeded.into());
+        lua_replace(l, 1);
+        lua_gettop(l)
+    }
 }
 
 unsafe extern "C-unwind" fn wrap(l: State) -> c_int {
-    call_replaced(l);
-    lua_getupvalue(l, -1, 1);
-    lua_pushcclosure(l, resume_wrapped, 1);
+    // SAFETY: Lua's `wrap` returns a closure whose upvalue is the new thread.
+    unsafe {
+        call_replaced(l);
+        lua_getupvalue(l, -1, 1);
+        lua_pushcclosure(l, resume_wrapped, 1);
+    }
     1
 }
 
 unsafe extern "C-unwind" fn resume_wrapped(l: State) -> c_int {
-    if transfer(l, lua_tothread(l, lua_upvalueindex(1)), lua_gettop(l)) {
-        return lua_gettop(l);
+    // SAFETY: the upvalue is a thread, and a failed transfer leaves its error on top.
+    unsafe {
+        if transfer(l, lua_tothread(l, lua_upvalueindex(1)), lua_gettop(l)) {
+            return lua_gettop(l);
+        }
+        if lua_isstring(l, -1) != 0 {
+            luaL_where(l, 1);
+            lua_insert(l, -2);
+            lua_concat(l, 2);
+        }
+        lua_error(l)
     }
-    if lua_isstring(l, -1) != 0 {
-        luaL_where(l, 1);
-        lua_insert(l, -2);
-        lua_concat(l, 2);
-    }
-    lua_error(l)
 }
 
 /// Resumes `thread` and replaces the arguments with its results or its error. Returns whether it succeeded.
 unsafe fn transfer(l: State, thread: State, arguments: c_int) -> bool {
-    charge(l, RESUME_COST);
-    let obstacle = match lua_status(thread) {
-        _ if thread == l => Some(c"running"),
-        LUA_YIELD => None,
-        LUA_OK if lua_getstack(thread, 0, &mut std::mem::zeroed()) != 0 => Some(c"normal"),
-        LUA_OK if lua_gettop(thread) > 0 => None,
-        _ => Some(c"dead"),
-    };
-    if let Some(status) = obstacle {
-        lua_pop(l, arguments);
-        lua_pushfstring(l, c"cannot resume %s coroutine".as_ptr(), status.as_ptr());
-        return false;
+    // SAFETY: the caller keeps `thread` alive. It is resumed only if it is suspended or new, and the receiving stack is
+    // checked before each move. A zeroed `lua_Debug` is valid.
+    unsafe {
+        charge(l, RESUME_COST);
+        let obstacle = match lua_status(thread) {
+            _ if thread == l => Some(c"running"),
+            LUA_YIELD => None,
+            LUA_OK if lua_getstack(thread, 0, &mut std::mem::zeroed()) != 0 => Some(c"normal"),
+            LUA_OK if lua_gettop(thread) > 0 => None,
+            _ => Some(c"dead"),
+        };
+        if let Some(status) = obstacle {
+            lua_pop(l, arguments);
+            lua_pushfstring(l, c"cannot resume %s coroutine".as_ptr(), status.as_ptr());
+            return false;
+        }
+        if lua_checkstack(thread, arguments) == 0 {
+            raise(l, "too many arguments to resume");
+        }
+        lua_xmove(l, thread, arguments);
+        lua_setlevel(l, thread);
+        let running = &current().vm.heap.running;
+        running.set(thread);
+        let succeeded = matches!(lua_resume_(thread, arguments), LUA_OK | LUA_YIELD);
+        running.set(l);
+        let results = if succeeded { lua_gettop(thread) } else { 1 };
+        if lua_checkstack(l, results + 1) == 0 {
+            lua_pop(thread, results);
+            raise(l, "too many results to resume");
+        }
+        lua_xmove(thread, l, results);
+        succeeded
     }
-    if lua_checkstack(thread, arguments) == 0 {
-        raise(l, "too many arguments to resume");
-    }
-    lua_xmove(l, thread, arguments);
-    lua_setlevel(l, thread);
-    let running = &current().vm.heap.running;
-    running.set(thread);
-    let succeeded = matches!(lua_resume_(thread, arguments), LUA_OK | LUA_YIELD);
-    running.set(l);
-    let results = if succeeded { lua_gettop(thread) } else { 1 };
-    if lua_checkstack(l, results + 1) == 0 {
-        lua_pop(thread, results);
-        raise(l, "too many results to resume");
-    }
-    lua_xmove(thread, l, results);
-    succeeded
 }

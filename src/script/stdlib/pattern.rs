@@ -29,10 +29,13 @@ pub struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     pub unsafe fn new(l: State, text: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
-        if !may_recurse() {
-            raise(l, "C stack overflow");
+        // SAFETY: the caller keeps both strings on the stack or in upvalues while `charge` suspends.
+        unsafe {
+            if !may_recurse() {
+                raise(l, "C stack overflow");
+            }
+            charge(l, pattern.len());
         }
-        charge(l, pattern.len());
         Matcher { l, text, pattern: c_string(pattern), captures: [Capture::Open(0); MAX_CAPTURES], count: 0 }
     }
 
@@ -45,7 +48,8 @@ impl<'a> Matcher<'a> {
     pub unsafe fn search(&mut self, mut starts: Range<usize>) -> Option<Range<usize>> {
         starts.find_map(|start| {
             self.count = 0;
-            Some(start..self.matches(start, self.pattern, 0)?)
+            // SAFETY: `new` checked that the native stack has room for a match.
+            Some(start..unsafe { self.matches(start, self.pattern, 0) }?)
         })
     }
 
@@ -55,78 +59,96 @@ impl<'a> Matcher<'a> {
 
     /// Pushes a capture. If the pattern has none, index 0 is the whole match.
     pub unsafe fn push_capture(&self, index: usize, whole: &Range<usize>) {
-        match self.captures[..self.count].get(index) {
-            Some(&Capture::Closed(start, end)) => push_bytes(self.l, &self.text[start..end]),
-            Some(&Capture::Position(at)) => lua_pushnumber(self.l, (at + 1) as f64),
-            Some(Capture::Open(_)) => raise(self.l, "unfinished capture"),
-            None if index == 0 => push_bytes(self.l, &self.text[whole.clone()]),
-            None => raise(self.l, "invalid capture index"),
+        // SAFETY: each arm pushes one value or raises, and a matcher has no destructor.
+        unsafe {
+            match self.captures[..self.count].get(index) {
+                Some(&Capture::Closed(start, end)) => push_bytes(self.l, &self.text[start..end]),
+                Some(&Capture::Position(at)) => lua_pushnumber(self.l, (at + 1) as f64),
+                Some(Capture::Open(_)) => raise(self.l, "unfinished capture"),
+                None if index == 0 => push_bytes(self.l, &self.text[whole.clone()]),
+                None => raise(self.l, "invalid capture index"),
+            }
         }
     }
 
     /// Pushes all captures, or the whole match if there are none. Returns the number of values.
     pub unsafe fn push_captures(&self, whole: &Range<usize>) -> c_int {
         let count = self.count.max(1);
-        luaL_checkstack_(self.l, count as c_int + 2, c"too many captures".as_ptr());
-        (0..count).for_each(|index| self.push_capture(index, whole));
+        // SAFETY: `luaL_checkstack_` reserves a slot for each capture, and two for `charge`.
+        unsafe {
+            luaL_checkstack_(self.l, count as c_int + 2, c"too many captures".as_ptr());
+            (0..count).for_each(|index| self.push_capture(index, whole));
+        }
         count as c_int
     }
 
     /// Matches `pattern` at offset `at`, and returns the end of the match.
     unsafe fn matches(&mut self, mut at: usize, mut pattern: &'a [u8], depth: usize) -> Option<usize> {
-        if depth > MAX_DEPTH {
-            raise(self.l, "pattern too complex");
-        }
-        loop {
-            charge(self.l, STEP);
-            (at, pattern) = match pattern {
-                [] => return Some(at),
-                [b'$'] => return (at == self.text.len()).then_some(at),
-                [b'(', b')', rest @ ..] => return self.open(Capture::Position(at), at, rest, depth),
-                [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth),
-                [b')', rest @ ..] => return self.close(at, rest, depth),
-                [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
-                [b'%', b'b', ..] => raise(self.l, "unbalanced pattern"),
-                [b'%', b'f', rest @ ..] => (at, self.frontier(at, rest)?),
-                [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.back_reference(at, *digit)?, rest),
-                _ => match self.split_class(pattern) {
-                    (class, [b'*', rest @ ..]) => return self.longest(at, 0, class, rest, depth),
-                    (class, [b'+', rest @ ..]) => return self.longest(at, 1, class, rest, depth),
-                    (class, [b'-', rest @ ..]) => return self.shortest(at, class, rest, depth),
-                    (class, [b'?', rest @ ..]) => {
-                        if self.accepts(class, at)
-                            && let Some(end) = self.matches(at + 1, rest, depth + 1)
-                        {
-                            return Some(end);
+        // SAFETY: no frame of the recursion has a destructor, so each may raise or suspend. `MAX_DEPTH` bounds the
+        // native stack.
+        unsafe {
+            if depth > MAX_DEPTH {
+                raise(self.l, "pattern too complex");
+            }
+            loop {
+                charge(self.l, STEP);
+                (at, pattern) = match pattern {
+                    [] => return Some(at),
+                    [b'$'] => return (at == self.text.len()).then_some(at),
+                    [b'(', b')', rest @ ..] => return self.open(Capture::Position(at), at, rest, depth),
+                    [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth),
+                    [b')', rest @ ..] => return self.close(at, rest, depth),
+                    [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
+                    [b'%', b'b', ..] => raise(self.l, "unbalanced pattern"),
+                    [b'%', b'f', rest @ ..] => (at, self.frontier(at, rest)?),
+                    [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.back_reference(at, *digit)?, rest),
+                    _ => match self.split_class(pattern) {
+                        (class, [b'*', rest @ ..]) => return self.longest(at, 0, class, rest, depth),
+                        (class, [b'+', rest @ ..]) => return self.longest(at, 1, class, rest, depth),
+                        (class, [b'-', rest @ ..]) => return self.shortest(at, class, rest, depth),
+                        (class, [b'?', rest @ ..]) => {
+                            if self.accepts(class, at)
+                                && let Some(end) = self.matches(at + 1, rest, depth + 1)
+                            {
+                                return Some(end);
+                            }
+                            (at, rest)
                         }
-                        (at, rest)
-                    }
-                    (class, rest) => self.accepts(class, at).then_some((at + 1, rest))?,
-                },
-            };
+                        (class, rest) => self.accepts(class, at).then_some((at + 1, rest))?,
+                    },
+                };
+            }
         }
     }
 
     unsafe fn longest(&mut self, at: usize, least: usize, class: &[u8], rest: &'a [u8], depth: usize) -> Option<usize> {
-        let most = (at..).take_while(|at| self.accepts(class, *at)).count();
-        (least..most + 1).rev().find_map(|taken| self.matches(at + taken, rest, depth + 1))
+        // SAFETY: the iterators have no destructors, and `depth` grows with the recursion.
+        unsafe {
+            let most = (at..).take_while(|at| self.accepts(class, *at)).count();
+            (least..most + 1).rev().find_map(|taken| self.matches(at + taken, rest, depth + 1))
+        }
     }
 
     unsafe fn shortest(&mut self, mut at: usize, class: &[u8], rest: &'a [u8], depth: usize) -> Option<usize> {
-        loop {
-            let end = self.matches(at, rest, depth + 1);
-            if end.is_some() || !self.accepts(class, at) {
-                return end;
+        // SAFETY: the frame owns nothing, and `depth` grows with the recursion.
+        unsafe {
+            loop {
+                let end = self.matches(at, rest, depth + 1);
+                if end.is_some() || !self.accepts(class, at) {
+                    return end;
+                }
+                at += 1;
             }
-            at += 1;
         }
     }
 
     unsafe fn open(&mut self, capture: Capture, at: usize, rest: &'a [u8], depth: usize) -> Option<usize> {
-        let Some(place) = self.captures.get_mut(self.count) else { raise(self.l, "too many captures") };
+        // SAFETY: the frame owns nothing that the error would skip.
+        let Some(place) = self.captures.get_mut(self.count) else { unsafe { raise(self.l, "too many captures") } };
         *place = capture;
         self.count += 1;
-        let end = self.matches(at, rest, depth + 1);
+        // SAFETY: `depth` grows with the recursion.
+        let end = unsafe { self.matches(at, rest, depth + 1) };
         self.count -= usize::from(end.is_none());
         end
     }
@@ -135,19 +157,22 @@ impl<'a> Matcher<'a> {
         for index in (0..self.count).rev() {
             let Capture::Open(start) = self.captures[index] else { continue };
             self.captures[index] = Capture::Closed(start, at);
-            let end = self.matches(at, rest, depth + 1);
+            // SAFETY: `depth` grows with the recursion.
+            let end = unsafe { self.matches(at, rest, depth + 1) };
             if end.is_none() {
                 self.captures[index] = Capture::Open(start);
             }
             return end;
         }
-        raise(self.l, "invalid pattern capture")
+        // SAFETY: the frame owns nothing that the error would skip.
+        unsafe { raise(self.l, "invalid pattern capture") }
     }
 
     unsafe fn balanced(&self, at: usize, open: u8, close: u8) -> Option<usize> {
         let mut level = 1isize;
         let inner = self.text[at..].strip_prefix(&[open])?.iter().position(|byte| {
-            charge(self.l, 4);
+            // SAFETY: the text stays alive during a suspension, and the iterator has no destructor.
+            unsafe { charge(self.l, 4) };
             level += if *byte == close { -1 } else { isize::from(*byte == open) };
             level == 0
         })?;
@@ -158,10 +183,13 @@ impl<'a> Matcher<'a> {
     /// pattern.
     unsafe fn frontier(&self, at: usize, pattern: &'a [u8]) -> Option<&'a [u8]> {
         if !pattern.starts_with(b"[") {
-            raise(self.l, "missing '[' after '%f' in pattern");
+            // SAFETY: the frame owns nothing that the error would skip.
+            unsafe { raise(self.l, "missing '[' after '%f' in pattern") };
         }
-        let (set, rest) = self.split_class(pattern);
-        charge(self.l, 4 * set.len());
+        // SAFETY: may raise, as above.
+        let (set, rest) = unsafe { self.split_class(pattern) };
+        // SAFETY: the text and the pattern stay alive during a suspension.
+        unsafe { charge(self.l, 4 * set.len()) };
         let inside = |at: usize| in_class(set, self.text.get(at).copied().unwrap_or(0));
         (!inside(at.wrapping_sub(1)) && inside(at)).then_some(rest)
     }
@@ -169,11 +197,13 @@ impl<'a> Matcher<'a> {
     unsafe fn back_reference(&self, at: usize, digit: u8) -> Option<usize> {
         match self.captures[..self.count].get(usize::from(digit.wrapping_sub(b'1'))) {
             Some(&Capture::Closed(start, end)) => {
-                charge(self.l, end - start);
+                // SAFETY: the text stays alive during a suspension.
+                unsafe { charge(self.l, end - start) };
                 self.text[at..].starts_with(&self.text[start..end]).then_some(at + end - start)
             }
             Some(Capture::Position(_)) => None,
-            Some(Capture::Open(_)) | None => raise(self.l, "invalid capture index"),
+            // SAFETY: the frame owns nothing that the error would skip.
+            Some(Capture::Open(_)) | None => unsafe { raise(self.l, "invalid capture index") },
         }
     }
 
@@ -181,7 +211,8 @@ impl<'a> Matcher<'a> {
     #[inline]
     unsafe fn split_class(&self, pattern: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let mut end = match pattern {
-            [b'%'] => raise(self.l, "malformed pattern (ends with '%')"),
+            // SAFETY: the frame owns nothing that the error would skip.
+            [b'%'] => unsafe { raise(self.l, "malformed pattern (ends with '%')") },
             [b'%', ..] => return pattern.split_at(2),
             [b'[', b'^', ..] => 2,
             [b'[', ..] => 1,
@@ -193,12 +224,14 @@ impl<'a> Matcher<'a> {
                 return pattern.split_at(end + 1);
             }
         }
-        raise(self.l, "malformed pattern (missing ']')")
+        // SAFETY: the frame owns nothing that the error would skip.
+        unsafe { raise(self.l, "malformed pattern (missing ']')") }
     }
 
     #[inline]
     unsafe fn accepts(&self, class: &[u8], at: usize) -> bool {
-        charge(self.l, 4 * class.len());
+        // SAFETY: the text and the pattern stay alive during a suspension.
+        unsafe { charge(self.l, 4 * class.len()) };
         self.text.get(at).is_some_and(|byte| in_class(class, *byte))
     }
 }

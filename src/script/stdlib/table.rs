@@ -21,113 +21,147 @@ const MAX_SORT_LEN: c_int = c_int::MAX / 2;
 
 /// Returns the length of the first argument.
 unsafe fn length(l: State) -> c_int {
-    luaL_checktype(l, 1, LUA_TTABLE);
-    lua_objlen(l, 1) as c_int
+    // SAFETY: raises unless the argument is a table, which the shared contract allows.
+    unsafe {
+        luaL_checktype(l, 1, LUA_TTABLE);
+        lua_objlen(l, 1) as c_int
+    }
 }
 
 unsafe fn move_element(l: State, from: c_int, to: c_int) {
-    lua_rawgeti_(l, 1, from);
-    lua_rawseti_(l, 1, to);
-    charge(l, STEP);
+    // SAFETY: the callers have checked that the first argument is a table.
+    unsafe {
+        lua_rawgeti_(l, 1, from);
+        lua_rawseti_(l, 1, to);
+        charge(l, STEP);
+    }
 }
 
 unsafe extern "C-unwind" fn insert(l: State) -> c_int {
-    check_writable(l);
-    let end = (lua_objlen(l, 1) as c_int).wrapping_add(1);
-    let place = match lua_gettop(l) {
-        2 => end,
-        3 => check_int(l, 2),
-        _ => raise(l, "wrong number of arguments to 'insert'"),
-    };
-    (place..end).rev().for_each(|index| move_element(l, index, index + 1));
-    lua_rawseti_(l, 1, place);
+    // SAFETY: `check_writable` ensures a table, and the new value is the last argument.
+    unsafe {
+        check_writable(l);
+        let end = (lua_objlen(l, 1) as c_int).wrapping_add(1);
+        let place = match lua_gettop(l) {
+            2 => end,
+            3 => check_int(l, 2),
+            _ => raise(l, "wrong number of arguments to 'insert'"),
+        };
+        (place..end).rev().for_each(|index| move_element(l, index, index + 1));
+        lua_rawseti_(l, 1, place);
+    }
     0
 }
 
 unsafe extern "C-unwind" fn remove(l: State) -> c_int {
-    let last = length(l);
-    let place = optional_int(l, 2, last);
-    if !(1..=last).contains(&place) {
-        return 0;
+    // SAFETY: `length` ensures a table. A proxy is empty, so it returns before any write.
+    unsafe {
+        let last = length(l);
+        let place = optional_int(l, 2, last);
+        if !(1..=last).contains(&place) {
+            return 0;
+        }
+        lua_rawgeti_(l, 1, place);
+        (place..last).for_each(|index| move_element(l, index + 1, index));
+        lua_pushnil(l);
+        lua_rawseti_(l, 1, last);
     }
-    lua_rawgeti_(l, 1, place);
-    (place..last).for_each(|index| move_element(l, index + 1, index));
-    lua_pushnil(l);
-    lua_rawseti_(l, 1, last);
     1
 }
 
 unsafe extern "C-unwind" fn concat(l: State) -> c_int {
-    let separator = if lua_isnoneornil(l, 2) != 0 { b"" } else { check_bytes(l, 2) };
-    let len = length(l);
-    let (first, last) = (optional_int(l, 3, 1), optional_int(l, 4, len));
-    let mut text = Buffer::new(l);
-    for index in first..=last {
-        lua_rawgeti_(l, 1, index);
-        let Some(element) = to_bytes(l, -1) else {
-            let format = c"invalid value (%s) at index %d in table for 'concat'";
-            return luaL_error(l, format.as_ptr(), luaL_typename(l, -1), index);
-        };
-        text.add(element);
-        if index < last {
-            text.add(separator);
+    // SAFETY: `length` ensures a table. The buffer's slot is below each element, which is copied before it is popped.
+    // The format matches its two arguments.
+    unsafe {
+        let separator = if lua_isnoneornil(l, 2) != 0 { b"" } else { check_bytes(l, 2) };
+        let len = length(l);
+        let (first, last) = (optional_int(l, 3, 1), optional_int(l, 4, len));
+        let mut text = Buffer::new(l);
+        for index in first..=last {
+            lua_rawgeti_(l, 1, index);
+            let Some(element) = to_bytes(l, -1) else {
+                let format = c"invalid value (%s) at index %d in table for 'concat'";
+                return luaL_error(l, format.as_ptr(), luaL_typename(l, -1), index);
+            };
+            text.add(element);
+            if index < last {
+                text.add(separator);
+            }
+            charge(l, STEP + element.len());
+            lua_pop(l, 1);
         }
-        charge(l, STEP + element.len());
-        lua_pop(l, 1);
+        push_bytes(l, text.bytes());
     }
-    push_bytes(l, text.bytes());
     1
 }
 
 unsafe extern "C-unwind" fn maxn(l: State) -> c_int {
-    luaL_checktype(l, 1, LUA_TTABLE);
-    let mut most = 0f64;
-    lua_pushnil(l);
-    while lua_next(l, 1) != 0 {
-        lua_pop(l, 1);
-        if lua_type(l, -1) == LUA_TNUMBER {
-            most = most.max(lua_tonumber(l, -1));
+    // SAFETY: the argument is checked to be a table, and each value is popped to leave the key for `lua_next`.
+    unsafe {
+        luaL_checktype(l, 1, LUA_TTABLE);
+        let mut most = 0f64;
+        lua_pushnil(l);
+        while lua_next(l, 1) != 0 {
+            lua_pop(l, 1);
+            if lua_type(l, -1) == LUA_TNUMBER {
+                most = most.max(lua_tonumber(l, -1));
+            }
+            charge(l, STEP);
         }
-        charge(l, STEP);
+        lua_pushnumber(l, most);
     }
-    lua_pushnumber(l, most);
     1
 }
 
 unsafe extern "C-unwind" fn sort(l: State) -> c_int {
-    luaL_argcheck(l, (length(l) <= MAX_SORT_LEN).into(), 1, c"array too big".as_ptr());
-    if lua_isnoneornil(l, 2) != 0 {
-        lua_settop(l, 1);
-        lua_pushcfunction(l, less_than);
-    } else {
-        meter_callback(l);
+    // SAFETY: the upvalue is Lua's `sort`, and the length check keeps its indexes from overflowing.
+    unsafe {
+        luaL_argcheck(l, (length(l) <= MAX_SORT_LEN).into(), 1, c"array too big".as_ptr());
+        if lua_isnoneornil(l, 2) != 0 {
+            lua_settop(l, 1);
+            lua_pushcfunction(l, less_than);
+        } else {
+            meter_callback(l);
+        }
+        call_replaced(l)
     }
-    call_replaced(l)
 }
 
 unsafe extern "C-unwind" fn less_than(l: State) -> c_int {
-    charge(l, STEP + if lua_type(l, 1) == LUA_TSTRING { lua_objlen(l, 1) } else { 0 });
-    lua_pushboolean(l, lua_lessthan(l, 1, 2));
+    // SAFETY: Lua's `sort` calls this inside a run with two arguments.
+    unsafe {
+        charge(l, STEP + if lua_type(l, 1) == LUA_TSTRING { lua_objlen(l, 1) } else { 0 });
+        lua_pushboolean(l, lua_lessthan(l, 1, 2));
+    }
     1
 }
 
 unsafe extern "C-unwind" fn foreach(l: State) -> c_int {
-    resolve_proxy(l);
-    meter_callback(l);
-    call_replaced(l)
+    // SAFETY: the upvalue is Lua's `foreach` or `foreachi`, which neither change nor hand out the table itself.
+    unsafe {
+        resolve_proxy(l);
+        meter_callback(l);
+        call_replaced(l)
+    }
 }
 
 /// Wraps the second argument so that its calls are charged, if it is a C function and so executes no Lua instructions.
 unsafe fn meter_callback(l: State) {
     unsafe extern "C-unwind" fn metered(l: State) -> c_int {
-        charge(l, STEP);
-        lua_pushvalue(l, lua_upvalueindex(1));
-        lua_insert(l, 1);
-        lua_call(l, lua_gettop(l) - 1, 1);
+        // SAFETY: the upvalue is the callback, and it is moved below the arguments before the call.
+        unsafe {
+            charge(l, STEP);
+            lua_pushvalue(l, lua_upvalueindex(1));
+            lua_insert(l, 1);
+            lua_call(l, lua_gettop(l) - 1, 1);
+        }
         1
     }
-    if lua_iscfunction(l, 2) != 0 {
-        lua_settop(l, 2);
-        lua_pushcclosure(l, metered, 1);
+    // SAFETY: the callback is on top when the closure takes it as its upvalue.
+    unsafe {
+        if lua_iscfunction(l, 2) != 0 {
+            lua_settop(l, 2);
+            lua_pushcclosure(l, metered, 1);
+        }
     }
 }
