@@ -22,6 +22,7 @@ use crate::shard::limits::{
     UNAUTHENTICATED_OUTPUT_BYTES,
 };
 use crate::shard::listeners::{self, LISTENER_IN_PROCESS, LISTENER_SHARD, LISTENER_UNIX};
+use crate::shard::transactions::multi::holds_tentative_reply;
 use crate::shard::{Arrival, Message, Shard, ShardIo};
 use crate::types::lazy_free;
 
@@ -444,7 +445,7 @@ impl Shard {
         }
         // Must follow the limit check: truncated output must not be sent.
         let has_output = (!client.output.ready.is_empty() || client.output.awaiting_fsync.is_some())
-            && !(client.session.modes.in_block && Shard::holds_tentative_reply(client));
+            && !(client.session.modes.in_block && holds_tentative_reply(client));
         if has_output && (self.awaits_rest_of_pipeline(client) || self.fairness.gathers_replies(client)) {
             self.clients.mark_for_flush(client);
             io.poll_soon();

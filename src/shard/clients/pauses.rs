@@ -74,7 +74,7 @@ impl Shard {
         self.pauses.by_client = Some(pause);
         self.reset_expiry_mode();
         self.set_gates();
-        self.set_timer();
+        self.transactions.blocked.set_timer(&self.env, &self.pauses);
     }
 
     /// Ends CLIENT PAUSE on this shard.
@@ -83,7 +83,7 @@ impl Shard {
         self.reset_expiry_mode();
         self.set_gates();
         self.lock_for_removal();
-        self.unpark();
+        self.rounds().unpark();
         self.enforce_maxmemory();
         for socket in std::mem::take(&mut self.pauses.waiting) {
             self.with_connection(socket, |shard, connection| {
@@ -140,7 +140,7 @@ impl Shard {
             // The replication stream is never paused.
             _ if client.session.modes.from_primary => false,
             // Nothing may overtake commands that were in flight when the pause began.
-            _ if self.has_postponed(self.env.id, client.socket) => true,
+            _ if self.transactions.postponed.has_commands_of(self.env.id, client.socket) => true,
             None | Some(Pause { writes_only: true, .. }) => traits.may_propagate(),
             // The client that ends the pause must get through.
             Some(_) => !self.env.commands.full_name(id).starts_with("client|"),

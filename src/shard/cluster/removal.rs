@@ -25,7 +25,7 @@ use crate::runtime::task::Sender;
 use crate::shard::limits::KEYS_REMOVED_PER_STEP;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_task};
 use crate::shard::role::Role;
-use crate::shard::transactions::cross_shard::Waiter;
+use crate::shard::transactions::Waiter;
 use crate::shard::{Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
@@ -160,7 +160,12 @@ impl Shard {
     pub(in crate::shard) fn queue_removal_step(&mut self) {
         if self.cluster.removal.state == State::Unlocked && self.may_remove() {
             self.cluster.removal.state = State::Locking;
-            self.acquire(&Claims::all(Mode::Exclusive), Waiter::SlotRemoval);
+            self.transactions.locks.acquire(
+                &mut self.gates,
+                &mut self.metrics.stats.counters,
+                &Claims::all(Mode::Exclusive),
+                Waiter::SlotRemoval,
+            );
         }
     }
 
@@ -191,7 +196,7 @@ impl Shard {
             }
             if !self.may_remove() || self.returned_slots().next().is_none() {
                 self.cluster.removal.state = State::Unlocked;
-                self.release_lock(ticket);
+                self.rounds().release_lock(ticket);
             }
         }
         if self.cluster.removal.state == State::Unlocked && self.cluster.removal.pending.is_empty() {

@@ -126,7 +126,7 @@ impl Shard {
         self.note_importing();
         self.scripts.tend();
         self.migrate_pool.close_timed_out_links(io);
-        self.set_timer();
+        self.transactions.blocked.set_timer(&self.env, &self.pauses);
         // The clients that the sweep flagged are handled in the next tick.
         io.tick_again();
     }

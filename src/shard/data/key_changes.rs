@@ -55,7 +55,7 @@ impl Shard {
                     self.transactions.note_modified(usize::from(change.db), change.hash);
                     track(self, key, cause);
                     if !self.transactions.waiters().is_empty() {
-                        self.key_changed(usize::from(change.db), change.hash);
+                        self.rounds().key_changed(usize::from(change.db), change.hash);
                     }
                 }
                 ChangeKind::Event(class, name) => self.publish_event(io, change.db, class, name, key),

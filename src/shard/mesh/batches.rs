@@ -16,7 +16,7 @@ use crate::shard::limits::{
 use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::pipeline::dispatch::Step;
 use crate::shard::pipeline::lookahead;
-use crate::shard::transactions::cross_shard::Waiter;
+use crate::shard::transactions::Waiter;
 use crate::shard::{Message, Notice, Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
@@ -138,7 +138,12 @@ impl Shard {
         for watched in batch.block.iter().flat_map(|block| &block.watched) {
             claims.add(lock_key(watched.hash), Mode::Shared);
         }
-        self.acquire(&claims, Waiter::Commands { from, batch });
+        self.transactions.locks.acquire(
+            &mut self.gates,
+            &mut self.metrics.stats.counters,
+            &claims,
+            Waiter::Commands { from, batch },
+        );
     }
 
     /// Runs a single cross-shard command whose keys have been checked out.
@@ -270,8 +275,8 @@ impl Shard {
 
     /// Runs a block or a postponed command as a unit. Any other waiting commands of its client arrived later.
     pub(in crate::shard) fn run_whole(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
-        if self.waits_for_pause(from, &batch.requests) {
-            return self.postpone_batch(None, from, batch);
+        if self.transactions.postponed.must_wait(&self.env, &self.gates, from, &batch.requests) {
+            return self.transactions.postpone_batch(from, batch);
         }
         if self.gates.locks {
             return self.defer(from, batch);
@@ -340,14 +345,22 @@ impl Shard {
         if !self.batches.unread.is_empty() && self.batches.unread.try_hold(from, request, args) {
             return true;
         }
-        let pauses = self.gates.paused && self.waits_for_pause(from, std::slice::from_ref(request));
-        if !pauses && (!self.gates.locks || self.are_keys_unlocked(request.command, args)) {
+        let pauses = self.gates.paused
+            && self.transactions.postponed.must_wait(&self.env, &self.gates, from, std::slice::from_ref(request));
+        if !pauses
+            && (!self.gates.locks
+                || self.transactions.locks.are_free(
+                    self.env.commands.get(request.command),
+                    args,
+                    self.data.keyspace.hasher(),
+                ))
+        {
             return false;
         }
         let mut waiting = self.batches.take();
         waiting.push(request.origin, request.command, args, request.slot);
         if pauses {
-            self.postpone_batch(None, from, waiting);
+            self.transactions.postpone_batch(from, waiting);
         } else {
             self.defer(from, waiting);
         }

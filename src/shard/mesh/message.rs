@@ -202,7 +202,7 @@ impl Shard {
             Message::Publications(batch) => self.on_publications(io, from, batch),
             Message::Published(batch) => self.on_published(batch),
             Message::InvalidationsPending => {}
-            Message::ReadyKey(offer) => self.on_ready_key(io, offer),
+            Message::ReadyKey(offer) => self.take_turn(io, Serving::of(offer)),
             Message::ReadyKeyBack(offer) => self.on_ready_key_back(io, *offer),
             Message::Connection(arrival) => self.on_arrival(io, *arrival),
             Message::MovedClient(moved) => self.on_moved_client(io, *moved),
@@ -223,7 +223,7 @@ impl Shard {
         let tracker = |socket| Tracker { shard: from, socket };
         match notice {
             Notice::CancelCheckOut { transaction } => self.cancel_check_out(io, from, transaction),
-            Notice::LockIsBusy(ticket, kind) => self.mark_busy(ticket, kind),
+            Notice::LockIsBusy(ticket, kind) => self.transactions.locks.mark_busy(ticket, kind),
             Notice::LongScriptsChanged => self.on_long_scripts_changed(io),
             Notice::ScriptDenials(socket, denials) => self.on_script_denials(io, socket, denials),
             Notice::TransactionIsStuck(transaction, kind) => self.on_stuck(io, transaction, kind),

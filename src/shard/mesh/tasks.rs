@@ -28,7 +28,7 @@ use crate::shard::barrier::NO_CLIENT;
 use crate::shard::control::Control;
 use crate::shard::data::key_changes::Author;
 use crate::shard::rebalance::client_moves::hold_moves;
-use crate::shard::transactions::cross_shard::Work;
+use crate::shard::transactions::Work;
 use crate::shard::{Message, Shard, ShardIo, send_to_control};
 use crate::slots::SlotMap;
 use crate::transaction::checkout::Plan;

@@ -389,7 +389,14 @@ impl Shard {
         slot: Option<u16>,
     ) -> Step {
         match self.place(call.id, args, slot) {
-            Location::Here if self.gates.locks && !self.are_keys_unlocked(call.id, args) => {
+            Location::Here
+                if self.gates.locks
+                    && !self.transactions.locks.are_free(
+                        self.env.commands.get(call.id),
+                        args,
+                        self.data.keyspace.hasher(),
+                    ) =>
+            {
                 self.defer_here(client, call, args)
             }
             Location::Here => self.execute_here(io, client, call, args),

@@ -441,7 +441,7 @@ impl Shard {
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.insert_moved(queues, versions);
         // A key that became ready during a client pause still has to be served.
-        names.into_iter().for_each(|name| self.key_changed(name.db, name.key_hash()));
+        names.into_iter().for_each(|name| self.rounds().key_changed(name.db, name.key_hash()));
         self.set_gates();
     }
 }

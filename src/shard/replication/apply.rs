@@ -19,6 +19,12 @@ pub(super) struct Applier {
     pub(super) is_busy: bool,
 }
 
+impl super::Replication {
+    pub fn is_applier(&self, socket: SocketId) -> bool {
+        self.applier.socket == Some(socket)
+    }
+}
+
 impl Shard {
     /// Runs commands from the primary's stream.
     pub(in crate::shard) fn apply(&mut self, io: &mut ShardIo, bytes: &[u8]) {
@@ -37,10 +43,6 @@ impl Shard {
         }
         self.replication.applier.is_busy = true;
         self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, bytes));
-    }
-
-    pub(in crate::shard) fn is_applier(&self, socket: SocketId) -> bool {
-        self.replication.applier.socket == Some(socket)
     }
 
     /// Drops the virtual client when the stream ends. The next stream starts with a new client in database 0.

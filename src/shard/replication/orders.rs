@@ -12,6 +12,7 @@ use crate::shard::cluster::BusMessages;
 use crate::shard::control::{Acknowledged, ClusterControl, Control};
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
+use crate::shard::transactions::blocking::note_wait;
 use crate::shard::{Hold, Shard, ShardIo, send_to_control};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
@@ -126,7 +127,7 @@ impl Shard {
             }
             Order::DropSlots(slots) => self.begin_removal(io, &slots),
             Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
-            Order::WaitBegun { who, number } => self.note_wait(io, who, number),
+            Order::WaitBegun { who, number } => note_wait(&mut self.clients, io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, reports } => self.begin_role_change(target, reports),
             Order::PassBarrier(work) => self.pass_barrier(work),

@@ -208,7 +208,7 @@ impl Shard {
         if !footprint.wrote && self.gates.guarded {
             self.check_node_state(traits)?;
             if command.flags.has(Flags::WRITE) && !footprint.is_busy {
-                self.check_writes_while_busy()?;
+                self.env.shared.long_scripts.check_writes(self.env.role)?;
             }
         }
         if !footprint.wrote && footprint.is_out_of_memory && command.flags.has(Flags::DENYOOM) {

@@ -354,9 +354,10 @@ impl Shard {
     ) {
         footprint.was_suspended = true;
         if !footprint.unlocked.is_empty() {
-            let Some(ticket) = self.try_lock(&footprint.unlocked) else {
+            let Some(ticket) = self.transactions.locks.try_acquire(&footprint.unlocked) else {
                 unreachable!("no lock is taken on a shard while a script runs there");
             };
+            self.transactions.locks.update_gate(&mut self.gates);
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
         }
@@ -417,7 +418,7 @@ impl Shard {
                         let Some(transaction) = known.and_then(|known| known.transaction) else {
                             unreachable!("every borrowed key belongs to a transaction");
                         };
-                        self.note_for_owner(transaction, change, key);
+                        self.transactions.in_progress.note_for_owner(&self.env, transaction, change, key);
                     }
                 }
                 Effect::Publish { kind, channel, payload } => {
@@ -438,7 +439,7 @@ impl Shard {
         while let Some(transaction) = footprint.fetches.pop().or_else(|| footprint.transaction.take()) {
             self.end_transaction(io, transaction);
         }
-        footprint.tickets.drain(..).for_each(|ticket| self.release_lock(ticket));
+        footprint.tickets.drain(..).for_each(|ticket| self.rounds().release_lock(ticket));
         self.recycle_footprint(footprint);
     }
 

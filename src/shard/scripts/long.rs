@@ -1,7 +1,7 @@
 //! What the whole node knows about long scripts, and how it behaves while one runs.
 //!
 //! - While a long script holds locks, requests for all keys wait outside the lock queues, so other clients do not queue
-//!   after them (`transactions/deferred.rs`).
+//!   after them (`transactions/whole_node.rs`).
 //! - While a script is past `busy-reply-threshold`, PING is refused on every shard, so Sentinels treat the node as a
 //!   busy Redis.
 //! - Sentinels then replace a primary, and cannot demote it before the script ends. Such a primary refuses writes,
@@ -16,7 +16,7 @@ use crate::commands::Outcome;
 use crate::pubsub::{Kind, SENTINEL_CHANNEL};
 use crate::shard::role::Role;
 use crate::shard::transactions::busy::ScriptKind;
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo};
 
 /// How the current attempt of a script affects the rest of the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,6 +49,16 @@ impl LongScripts {
         [ScriptKind::Eval, ScriptKind::Function].into_iter().find(|kind| self.busy(*kind).load(Ordering::Relaxed) > 0)
     }
 
+    /// Fails with BUSY while any script of the node is past `busy-reply-threshold`.
+    pub fn check_not_busy(&self) -> Outcome {
+        self.busy_kind().map_or(Ok(()), |kind| Err(kind.busy()))
+    }
+
+    /// Fails with BUSY on a primary that its Sentinels may have replaced because of a busy script.
+    pub fn check_writes(&self, role: Role) -> Outcome {
+        if self.is_watched.load(Ordering::Relaxed) && role == Role::Primary { self.check_not_busy() } else { Ok(()) }
+    }
+
     fn busy(&self, kind: ScriptKind) -> &AtomicUsize {
         match kind {
             ScriptKind::Eval => &self.busy_evals,
@@ -63,6 +73,12 @@ impl LongScripts {
             Stage::Busy => Some(self.busy(kind)),
         }
     }
+}
+
+/// Fails with BUSY if a busy script holds locks. For commands such as SAVE, which need the whole node and cannot be
+/// refused later.
+pub fn check_no_busy_script(env: &Env) -> Outcome {
+    if env.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
 }
 
 impl Shard {
@@ -93,7 +109,8 @@ impl Shard {
     /// Updates the gates and deferred work after a long script has ended or become busy.
     pub(in crate::shard) fn on_long_scripts_changed(&mut self, io: &mut ShardIo) {
         self.set_gates();
-        self.queue_deferred(io);
+        self.transactions.queue_deferred(&mut self.gates, &mut self.metrics.stats.counters);
+        io.tick_again();
         self.queue_removal_step();
     }
 
@@ -101,16 +118,5 @@ impl Shard {
     pub(in crate::shard) fn has_script_older_than(&self, duration: Duration) -> bool {
         let mut starts = self.scripts.pending.iter().filter_map(|(_, status)| status.running_since);
         starts.any(|start| start.elapsed() >= duration)
-    }
-
-    /// Fails with BUSY while any script of the node is past `busy-reply-threshold`.
-    pub(in crate::shard) fn check_node_not_busy(&self) -> Outcome {
-        self.env.shared.long_scripts.busy_kind().map_or(Ok(()), |kind| Err(kind.busy()))
-    }
-
-    /// Fails with BUSY on a primary that its Sentinels may have replaced because of a busy script.
-    pub(in crate::shard) fn check_writes_while_busy(&self) -> Outcome {
-        let is_watched = self.env.shared.long_scripts.is_watched.load(Ordering::Relaxed);
-        if is_watched && self.env.role == Role::Primary { self.check_node_not_busy() } else { Ok(()) }
     }
 }

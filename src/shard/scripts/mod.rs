@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use slab::Slab;
 
-pub use long::LongScripts;
+pub use long::{LongScripts, check_no_busy_script};
 pub use suspended::Job;
 
 use super::limits::MAX_PENDING_SCRIPTS;

@@ -17,8 +17,8 @@ use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
 use crate::shard::limits::SCRIPT_LONG_AFTER;
 use crate::shard::mesh::tasks::on_all;
+use crate::shard::transactions::Work;
 use crate::shard::transactions::busy::ScriptKind;
-use crate::shard::transactions::cross_shard::Work;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
@@ -286,9 +286,11 @@ impl Shard {
             );
         }
         let (tickets, transactions) = footprint.locks();
-        let of_block = self.whole_node_transaction().filter(|_| job.invocation.in_block);
+        let of_block = self.transactions.whole_node.current().filter(|_| job.invocation.in_block);
         let mut locks: Vec<_> = tickets.iter().map(|ticket| (self.env.id, *ticket)).collect();
-        transactions.chain(of_block).for_each(|transaction| locks.extend(self.tickets_of(transaction)));
+        transactions
+            .chain(of_block)
+            .for_each(|transaction| locks.extend(self.transactions.in_progress.tickets_of(transaction)));
         // An attempt only ever gains locks.
         if locks.len() > job.busy_locks {
             if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {

@@ -18,6 +18,7 @@ use crate::session::client::{Client, Connection, PauseReason};
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, ask_control, build_reply};
 use crate::shard::scripts::admin::await_writing_scripts;
+use crate::shard::scripts::check_no_busy_script;
 use crate::shard::{Pause, Shard, ShardIo};
 use crate::tracking::Mode;
 
@@ -337,7 +338,7 @@ async fn pause(call: Rc<Call>) -> Result<Out, Error> {
     let request = PauseRequest::parse(&call.args(), now_ms as i64)?;
     if request.until_ms > 0 {
         let pause = Pause { until_ms: request.until_ms as u64, writes_only: request.mode == PauseMode::Write };
-        call.here(|shard, _| shard.check_no_busy_script())?;
+        call.here(|shard, _| check_no_busy_script(&shard.env))?;
         call.on_all(|shard, _| shard.begin_pending_pause()).await;
         super::migrate::await_transfers(&call, pause.until_ms).await;
         let waited = await_writing_scripts(&call, pause.until_ms).await;

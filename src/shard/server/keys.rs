@@ -110,11 +110,11 @@ impl Shard {
     fn flush(&mut self, databases: Range<usize>) {
         self.data.own_expiries.move_databases(|db| (!databases.contains(&db)).then_some(db));
         for database in databases {
-            self.touch_watched_keys(database, None);
+            self.transactions.touch_watched_keys(&self.data.keyspace, database, None);
             self.data.changes += self.data.keyspace.len(database) as u64;
             let garbage = self.data.keyspace.flush(database);
             self.discard(garbage);
-            self.database_changed(database);
+            self.rounds().database_changed(database);
         }
     }
 }

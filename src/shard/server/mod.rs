@@ -46,6 +46,7 @@ use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::mesh::tasks::Call;
+use crate::shard::scripts::check_no_busy_script;
 
 impl Shard {
     pub(super) fn execute_server(
@@ -73,7 +74,7 @@ impl Shard {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }
         if matches!(server, Server::Save | Server::ReplicaOf | Server::Failover)
-            && let Err(error) = self.check_no_busy_script()
+            && let Err(error) = check_no_busy_script(&self.env)
         {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }
@@ -84,7 +85,7 @@ impl Shard {
             Server::Ping => self.answer(client, id, args, |shard, client, out| {
                 shard.disk_trouble()?;
                 if !client.session.modes.in_block {
-                    shard.check_node_not_busy()?;
+                    shard.env.shared.long_scripts.check_not_busy()?;
                 }
                 session::ping(client, args, out)
             }),

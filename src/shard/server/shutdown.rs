@@ -12,6 +12,7 @@ use crate::commands::Error;
 use crate::resp::Out;
 use crate::shard::control::{Control, Shutdown};
 use crate::shard::mesh::tasks::{Call, ask_control};
+use crate::shard::scripts::check_no_busy_script;
 use crate::shard::{Message, Shard, ShardIo};
 
 pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
@@ -29,7 +30,7 @@ pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
         };
     }
     if !has("nosave") {
-        call.here(|shard, _| shard.check_no_busy_script())?;
+        call.here(|shard, _| check_no_busy_script(&shard.env))?;
     }
     warn!("User requested shutdown...");
     let saves = has("save").then_some(true).or(has("nosave").then_some(false));

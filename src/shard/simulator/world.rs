@@ -347,7 +347,9 @@ impl World {
         // served.
         let blocked = self.blocked_clients();
         for core in 0..self.cores.len() {
-            self.with(core, |shard, _| (0..shard.data.keyspace.databases()).for_each(|db| shard.database_changed(db)));
+            self.with(core, |shard, _| {
+                (0..shard.data.keyspace.databases()).for_each(|db| shard.rounds().database_changed(db))
+            });
         }
         self.settle();
         assert_eq!(self.blocked_clients(), blocked, "a client was blocked on a ready key");

@@ -7,26 +7,22 @@
 //!
 //! The key owners' side is in [`ready_keys`](crate::shard::transactions::ready_keys).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::base::clock;
 use crate::commands::blocking::{Block, Blocking, TimeoutReply};
 use crate::commands::clients::UnblockReason;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler};
-use crate::keyspace::Kind;
+use crate::keyspace::{Hasher, Kind};
 use crate::observe::stats::CallResult;
 use crate::resp::Args;
-use crate::runtime::{Core, SocketId};
+use crate::runtime::Core;
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
+use crate::session::table::ClientTable;
 use crate::shard::control::{Acknowledged, Control};
-use crate::shard::limits::HANG_UP_CHECKS_PER_ROUND;
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Notice, Shard, ShardIo, send_to_control};
-use crate::transaction::checkout::Plan;
+use crate::shard::{Env, Notice, Shard, ShardIo, send_to_control};
 use crate::transaction::coordinator::ShardSet;
 use crate::transaction::waiters::{KeyId, Turn, WaitCondition, Waiter};
 
@@ -35,40 +31,42 @@ pub const NO_FILE: Error = Error::text("ERR WAITAOF cannot be used when numlocal
 const ROLE_CHANGED: Error =
     Error::text("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
 
-/// A timer is set only for a deadline within this time. Housekeeping rechecks later deadlines before they are due.
-const TIMER_AHEAD_MS: u64 = 250;
-
-/// The blocked clients of one shard.
-#[derive(Default)]
-pub struct BlockedClients {
-    /// The blocked clients, by serial number.
-    sockets: BTreeMap<u64, SocketId>,
-    /// The serial of the last client checked for a hang-up.
-    last_checked: u64,
-    /// Pairs of deadline and serial number.
-    deadlines: BTreeSet<(u64, u64)>,
-    last_serial: u64,
-    /// When the most recently set timer fires.
-    alarm_ms: Option<u64>,
-}
-
-impl BlockedClients {
-    pub fn len(&self) -> usize {
-        self.sockets.len()
-    }
-
-    /// Returns the number of clients blocked with a timeout.
-    pub fn with_timeout(&self) -> usize {
-        self.deadlines.len()
-    }
-}
-
 /// A request to a key's owner to register a blocked command for that key.
 pub struct WaitRequest {
     turn: Turn,
     name: KeyId,
     key: Box<[u8]>,
     want: WaitCondition,
+}
+
+/// Returns a waiter's requests to the owners of its keys, indexed by shard.
+fn wait_requests(
+    env: &Env,
+    hasher: &Hasher,
+    waiter: Waiter,
+    db: usize,
+    args: &Args<'_>,
+    block: &Block,
+) -> Vec<Vec<WaitRequest>> {
+    let mut requests: Vec<Vec<WaitRequest>> = (0..env.shards()).map(|_| Vec::new()).collect();
+    for (at, argument) in block.keys.clone().enumerate() {
+        let key = args.get(argument);
+        let name = KeyId::new(db, hasher.hash(key));
+        let owner = env.slots.shard_of(name.slot);
+        let news = block.wake_conditions.get(at).cloned().unwrap_or_default();
+        let want = WaitCondition { kind: block.kind, wakes_when_gone: block.wakes_on_delete, news };
+        requests[owner].push(WaitRequest { turn: Turn { waiter, argument }, name, key: key.into(), want });
+    }
+    requests
+}
+
+/// Records the number by which the control executor knows a client's WAIT, for cancelling it.
+pub fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, number: u64) {
+    let blocked = clients.get_mut(waiter.socket).and_then(|connection| connection.client.blocked.as_mut());
+    match blocked.filter(|blocked| blocked.waiter == waiter) {
+        Some(blocked) => blocked.ack_wait_id = Some(number),
+        None => send_to_control(io, Control::WaitOver(number)),
+    }
 }
 
 impl Shard {
@@ -99,12 +97,11 @@ impl Shard {
         block: Block,
         nanoseconds: u64,
     ) -> Waiter {
-        self.transactions.blocked.last_serial += 1;
-        let waiter =
-            Waiter { shard: self.env.id, socket: client.socket, serial: self.transactions.blocked.last_serial };
-        self.send_wait_requests(io, waiter, call.database, args, &block);
-        self.transactions.blocked.sockets.insert(waiter.serial, client.socket);
-        self.transactions.blocked.deadlines.extend(block.until_ms.map(|at| (at, waiter.serial)));
+        let waiter = self.transactions.blocked.insert(self.env.id, client.socket, block.until_ms);
+        let requests = wait_requests(&self.env, self.data.keyspace.hasher(), waiter, call.database, args, &block);
+        for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
+            self.notify(io, shard, Notice::Blocked(requests));
+        }
         client.blocked = Some(Box::new(Blocked {
             waiter,
             command: call.id,
@@ -121,24 +118,8 @@ impl Shard {
         client.paused_by.add(PauseReason::BLOCKED);
         // Schedule the client, so that a hang-up in the meantime is noticed.
         self.clients.schedule(client.socket);
-        self.set_timer();
+        self.transactions.blocked.set_timer(&self.env, &self.pauses);
         waiter
-    }
-
-    /// Registers a waiter with the owners of its keys.
-    fn send_wait_requests(&mut self, io: &mut ShardIo, waiter: Waiter, db: usize, args: &Args<'_>, block: &Block) {
-        let mut requests: Vec<Vec<WaitRequest>> = (0..self.env.shards()).map(|_| Vec::new()).collect();
-        for (at, argument) in block.keys.clone().enumerate() {
-            let key = args.get(argument);
-            let name = KeyId::new(db, self.data.keyspace.hasher().hash(key));
-            let owner = self.env.slots.shard_of(name.slot);
-            let news = block.wake_conditions.get(at).cloned().unwrap_or_default();
-            let want = WaitCondition { kind: block.kind, wakes_when_gone: block.wakes_on_delete, news };
-            requests[owner].push(WaitRequest { turn: Turn { waiter, argument }, name, key: key.into(), want });
-        }
-        for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
-            self.notify(io, shard, Notice::Blocked(requests));
-        }
     }
 
     pub(in crate::shard) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
@@ -161,22 +142,6 @@ impl Shard {
         let call = Call::of(client, id, handler, false);
         let block = Block::on(0..0, Kind::String, None, at_timeout);
         self.start_waiting(io, client, &call, args, block, 0)
-    }
-
-    /// Records the number by which the control executor knows a client's WAIT, for cancelling it.
-    pub fn note_wait(&mut self, io: &mut ShardIo, waiter: Waiter, number: u64) {
-        let noted = self.with_connection(waiter.socket, |_, connection| {
-            let blocked = connection.client.blocked.as_mut().filter(|blocked| blocked.waiter == waiter)?;
-            blocked.ack_wait_id = Some(number);
-            Some(())
-        });
-        if noted.flatten().is_none() {
-            self.cancel_wait(io, number);
-        }
-    }
-
-    fn cancel_wait(&mut self, io: &mut ShardIo, number: u64) {
-        send_to_control(io, Control::WaitOver(number));
     }
 
     /// Ends a WAIT with the acknowledgements received, on success or at its timeout. `None` means that the node has
@@ -204,12 +169,9 @@ impl Shard {
         let blocked = client.blocked.take()?;
         let waiter = blocked.waiter;
         if let Some(number) = blocked.ack_wait_id {
-            self.cancel_wait(io, number);
+            send_to_control(io, Control::WaitOver(number));
         }
-        self.transactions.blocked.sockets.remove(&waiter.serial);
-        if let Some(at) = blocked.until_ms {
-            self.transactions.blocked.deadlines.remove(&(at, waiter.serial));
-        }
+        self.transactions.blocked.remove(waiter, blocked.until_ms);
         if self.slot_moves.postpones_notices() {
             self.slot_moves.unblocked.push(waiter);
             return Some(blocked);
@@ -228,38 +190,6 @@ impl Shard {
     }
 
     // Serving
-
-    /// Returns the second key that a blocked command needs, if it is still blocked and needs one.
-    pub(super) fn second_key_of(&self, turn: Turn) -> Option<(KeyId, Box<[u8]>)> {
-        let blocked = self.blocked_by(turn)?;
-        let (args, database) = (blocked.args.args(), blocked.database);
-        let key = args.get(blocked.extra_key?);
-        let of_turn = args.get(turn.argument);
-        (key != of_turn).then(|| (KeyId::new(database, self.data.keyspace.hasher().hash(key)), key.into()))
-    }
-
-    /// Returns a waiter's command id, if it is still blocked.
-    pub(super) fn command_of_waiter(&self, turn: Turn) -> Option<CommandId> {
-        self.blocked_by(turn).map(|blocked| blocked.command)
-    }
-
-    /// Returns the blocked command whose turn it is, if it is still blocked.
-    fn blocked_by(&self, turn: Turn) -> Option<&Blocked> {
-        self.clients.get(turn.waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == turn.waiter)
-    }
-
-    /// Returns a transaction plan for all keys of a command, if it is still blocked.
-    pub(super) fn plan_of_waiter(&self, turn: Turn) -> Option<Plan> {
-        let blocked = self.blocked_by(turn)?;
-        let mut plan = Plan::new(&self.env.slots, turn.waiter.socket);
-        plan.command(
-            &self.data.keyspace,
-            self.env.commands.get(blocked.command),
-            &blocked.args.args(),
-            blocked.database,
-        );
-        Some(plan)
-    }
 
     /// Reruns a local client's blocked command for a key that is ready and available here, if it is still blocked.
     pub(super) fn serve_waiter(&mut self, io: &mut ShardIo, turn: Turn) {
@@ -353,8 +283,7 @@ impl Shard {
     /// Unblocks all clients because the node is becoming a replica. They are redirected, or get an error and are
     /// closed.
     pub fn unblock_all(&mut self, io: &mut ShardIo) {
-        let sockets: Vec<SocketId> = self.transactions.blocked.sockets.values().copied().collect();
-        for socket in sockets {
+        for socket in self.transactions.blocked.sockets() {
             self.with_connection(socket, |shard, connection| {
                 let flags =
                     connection.client.blocked.as_ref().map(|blocked| shard.env.commands.get(blocked.command).flags);
@@ -370,7 +299,7 @@ impl Shard {
 
     /// Ends the waits for keys that this cluster node no longer serves.
     pub(in crate::shard) fn redirect_blocked(&mut self, io: &mut ShardIo) {
-        for socket in self.transactions.blocked.sockets.values().copied().collect::<Vec<_>>() {
+        for socket in self.transactions.blocked.sockets() {
             self.with_connection(socket, |shard, connection| {
                 if let Err(error) = shard.check_blocked(&connection.client) {
                     shard.abort_wait(io, &mut connection.client, Some(error));
@@ -379,56 +308,30 @@ impl Shard {
         }
     }
 
-    /// Detects blocked clients that disconnected silently. Otherwise they could be served in place of a live client
-    /// until the sweep finds them.
+    /// Ends the next blocked clients that have disconnected silently.
     pub(in crate::shard) fn find_hung_up(&mut self, io: &mut ShardIo) {
-        let unchecked = (Bound::Excluded(self.transactions.blocked.last_checked), Bound::Unbounded);
-        let next = self.transactions.blocked.sockets.range(unchecked).take(HANG_UP_CHECKS_PER_ROUND);
-        let (serials, sockets): (Vec<u64>, Vec<SocketId>) = next.map(|(serial, socket)| (*serial, *socket)).unzip();
-        self.transactions.blocked.last_checked = serials.last().copied().unwrap_or(0);
+        let sockets = self.transactions.blocked.next_to_check();
         self.end_hung_up(io, &sockets);
     }
 
     // Timers
 
-    /// Sets a timer for the next timeout or the end of a pause, if that is soon.
-    pub(in crate::shard) fn set_timer(&mut self) {
-        let deadline = self.transactions.blocked.deadlines.first().map(|(at, _)| *at);
-        let end_of_pause = self.pauses.by_client().map(|pause| pause.until_ms);
-        let Some(next) = deadline.into_iter().chain(end_of_pause).min() else { return };
-        let now_ms = clock::unix_ms();
-        if next > now_ms + TIMER_AHEAD_MS || self.transactions.blocked.alarm_ms.is_some_and(|alarm| alarm <= next) {
-            return;
-        }
-        if let Some((core, tasks)) = self.env.executor() {
-            self.transactions.blocked.alarm_ms = Some(next);
-            tasks.spawn(run_timer(core, next, next.saturating_sub(now_ms)));
-        }
-    }
-
     /// Ends the waits and the pause whose deadlines have passed.
     fn time_out(&mut self, io: &mut ShardIo, alarm_ms: u64) {
         self.begin_tick();
-        if self.transactions.blocked.alarm_ms == Some(alarm_ms) {
-            self.transactions.blocked.alarm_ms = None;
-        }
-        while let Some((at, serial)) = self.transactions.blocked.deadlines.first().copied()
-            && at <= self.env.now_ms
-        {
-            self.transactions.blocked.deadlines.pop_first();
-            if let Some(socket) = self.transactions.blocked.sockets.get(&serial).copied() {
-                self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));
-            }
+        self.transactions.blocked.on_alarm(alarm_ms);
+        while let Some(socket) = self.transactions.blocked.pop_timed_out(self.env.now_ms) {
+            self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));
         }
         if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now_ms) {
             self.unpause();
         }
-        self.set_timer();
+        self.transactions.blocked.set_timer(&self.env, &self.pauses);
         io.tick_again();
     }
 }
 
-async fn run_timer(core: Rc<Core<Shard>>, alarm_ms: u64, sleep_ms: u64) {
+pub(super) async fn run_timer(core: Rc<Core<Shard>>, alarm_ms: u64, sleep_ms: u64) {
     core.tasks.sleep(Duration::from_millis(sleep_ms)).await;
     core.with(|shard, io| shard.time_out(io, alarm_ms));
 }

@@ -5,44 +5,56 @@
 //! - Commands and blocks are strictly serialisable, wherever their keys are.
 //! - Only this folder changes the holders of and waiters for a key.
 
+mod blocked_clients;
 pub mod blocking;
 pub mod busy;
-pub mod cross_shard;
-mod deferred;
+mod cross_shard;
+mod in_progress;
+mod locks;
 pub mod multi;
-pub mod postponed;
+mod placement;
+mod postponed;
 pub mod ready_keys;
+mod rounds;
 pub mod watch;
+mod whole_node;
 
 use std::ops::Range;
 
-use hashbrown::HashMap;
+pub use in_progress::Work;
+pub use locks::Waiter;
+pub use rounds::Rounds;
 
-use crate::keyspace::KeyHash;
-use crate::transaction::locks::{LockTable, Ticket};
+use super::Shard;
+use super::pipeline::admission::Gates;
+use crate::keyspace::{KeyHash, Keyspace};
+use crate::observe::stats::Counters;
+use crate::session::batch::Batch;
+use crate::transaction::locks::LockTable;
 use crate::transaction::waiters::{MovedQueue, WaiterTable};
 use crate::transaction::watch::{MovedVersions, WatchTable};
 
 #[derive(Default)]
 pub struct Transactions {
     // As the owner of keys
-    locks: LockTable<cross_shard::Waiter>,
-    /// The locks of scripts that have run for too long.
-    busy: HashMap<Ticket, busy::ScriptKind>,
-    deferred: deferred::Deferred,
+    pub locks: locks::Locks,
     watches: WatchTable,
     waiters: WaiterTable,
-    ready_keys: ready_keys::ReadyKeys,
+    ready_keys: rounds::ReadyKeys,
 
     // For this shard's clients
-    in_progress: cross_shard::InProgress,
-    blocked: blocking::BlockedClients,
+    pub in_progress: in_progress::InProgress,
+    pub whole_node: whole_node::WholeNodeQueue,
+    pub blocked: blocked_clients::BlockedClients,
+
+    // In both roles
+    pub postponed: postponed::PostponedQueue,
 }
 
 impl Transactions {
     #[inline]
-    pub fn locks(&self) -> &LockTable<cross_shard::Waiter> {
-        &self.locks
+    pub fn locks(&self) -> &LockTable<Waiter> {
+        self.locks.table()
     }
 
     pub fn watches(&self) -> &WatchTable {
@@ -53,13 +65,46 @@ impl Transactions {
         &self.waiters
     }
 
-    pub fn blocked(&self) -> &blocking::BlockedClients {
+    pub fn blocked(&self) -> &blocked_clients::BlockedClients {
         &self.blocked
     }
 
     /// Returns whether nothing is in progress except `allowed` transactions.
     pub fn is_idle_except(&self, allowed: usize) -> bool {
-        self.in_progress.is_idle_except(allowed) && self.deferred.is_empty() && self.ready_keys.is_fully_idle()
+        self.in_progress.len() == allowed
+            && !self.has_runnable()
+            && self.postponed.is_empty()
+            && !self.whole_node.has_waiting()
+            && !self.locks.has_deferred()
+            && self.ready_keys.is_idle()
+    }
+
+    /// Returns whether a waiter, a transaction or a round is ready to resume.
+    #[inline]
+    fn has_runnable(&self) -> bool {
+        self.locks.has_granted() || self.in_progress.has_runnable() || self.ready_keys.has_runnable()
+    }
+
+    /// Postpones a batch that has not requested any lock until the pause ends.
+    pub fn postpone_batch(&mut self, from: usize, batch: Box<Batch>) {
+        self.postponed.add_batch(self.locks.next_arrival(), from, batch);
+    }
+
+    /// Lets all requests that were deferred for a long script queue for their locks.
+    pub fn queue_deferred(&mut self, gates: &mut Gates, counters: &mut Counters) {
+        self.whole_node.stop_deferring();
+        self.locks.queue_deferred(gates, counters);
+    }
+
+    /// Marks the watched keys of a database that is being flushed or swapped as modified, if they exist before or
+    /// after.
+    pub fn touch_watched_keys(&mut self, keyspace: &Keyspace, db: usize, other: Option<usize>) {
+        for hash in self.watches.in_database(db) {
+            let there = |db: usize| keyspace.has_hash(db, hash);
+            if there(db) || other.is_some_and(there) {
+                self.watches.modified(db, hash);
+            }
+        }
     }
 
     /// Marks a key as modified, so that EXEC fails for the clients that watch it.
@@ -82,5 +127,14 @@ impl Transactions {
     pub fn insert_moved(&mut self, queues: Vec<MovedQueue>, versions: MovedVersions) {
         self.waiters.insert_moved(queues);
         self.watches.insert_moved(versions);
+    }
+}
+
+impl Shard {
+    /// Lends the parts that release locks and reserve keys for blocked clients.
+    #[inline]
+    pub(super) fn rounds(&mut self) -> Rounds<'_> {
+        let counters = &mut self.metrics.stats.counters;
+        Rounds::new(&mut self.transactions, &self.env, &self.data.keyspace, &self.pauses, &mut self.gates, counters)
     }
 }

@@ -8,25 +8,27 @@
 //! the block waits for it with all locks held. A block with whole-keyspace commands locks everything. It fetches remote
 //! keys only for the commands between two of those, which thus find every key on its owner.
 
-use super::cross_shard::Work;
+use super::in_progress::Work;
+use super::placement::{is_block_free, only_shard, plan_block, plan_fetch};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Error, Flags, Handler, Outcome, Server};
+use crate::commands::{Command, Error, Handler, Outcome, Server};
 use crate::journal::log::LogBlock;
 use crate::observe::monitor;
-use crate::observe::stats::CallResult;
+use crate::observe::stats::{CallResult, ShardStats};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::multi::{Multi, Needs, Running, Tentative};
-use crate::shard::limits::{COMMANDS_PER_FETCH, TENTATIVE_REPLY_BYTES};
+use crate::shard::limits::TENTATIVE_REPLY_BYTES;
+use crate::shard::mesh::batches::Batches;
+use crate::shard::pipeline::admission::node_state::traits_of;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Message, Shard, ShardIo};
-use crate::slots;
-use crate::transaction::checkout::{Plan, for_each_claim, for_each_lock, lock_key};
+use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
 use crate::transaction::watch::Watched;
 
@@ -35,16 +37,17 @@ const DISCARD_WITHOUT: Error = Error::text("ERR DISCARD without MULTI");
 const ABORTED: Error = Error::text("EXECABORT Transaction discarded because of previous errors.");
 pub const NOT_IN_BLOCK: Error = Error::text("ERR Command not allowed inside a transaction");
 
-impl Shard {
-    pub(super) fn multi(&mut self, client: &mut Client) {
-        debug_assert!(client.block.queued.is_none(), "a nested MULTI is refused before it gets here");
-        let batch = self.batches.take();
-        let (database, failed) = (client.session.database, false);
-        let traits = CombinedFlags::default();
-        client.block.queued = Some(Box::new(Multi { batch, database, failed, traits, needs: Needs::Keys }));
-        client.session.modes.in_multi = true;
-    }
+/// Runs MULTI.
+fn begin_block(batches: &mut Batches, client: &mut Client) {
+    debug_assert!(client.block.queued.is_none(), "a nested MULTI is refused before it gets here");
+    let batch = batches.take();
+    let (database, failed) = (client.session.database, false);
+    let traits = CombinedFlags::default();
+    client.block.queued = Some(Box::new(Multi { batch, database, failed, traits, needs: Needs::Keys }));
+    client.session.modes.in_multi = true;
+}
 
+impl Shard {
     pub(in crate::shard) fn transaction_command(
         &mut self,
         io: &mut ShardIo,
@@ -62,24 +65,17 @@ impl Shard {
             }
             Server::Watch => self.watch(io, client, id, args),
             _ => self.answer(client, id, args, |shard, client, out| {
-                shard.change_block(io, client, server)?;
+                match server {
+                    Server::Multi => begin_block(&mut shard.batches, client),
+                    Server::Discard => {
+                        shard.forget_block(client).ok_or(DISCARD_WITHOUT)?;
+                        shard.unwatch(io, client);
+                    }
+                    _ => shard.unwatch(io, client),
+                }
                 Writer::new(out, client.session.proto).ok();
                 Ok(())
             }),
-        }
-    }
-
-    fn change_block(&mut self, io: &mut ShardIo, client: &mut Client, server: Server) -> Outcome {
-        match server {
-            Server::Multi => {
-                self.multi(client);
-                Ok(())
-            }
-            Server::Discard => self.discard_block(io, client),
-            _ => {
-                self.unwatch(io, client);
-                Ok(())
-            }
         }
     }
 
@@ -109,12 +105,6 @@ impl Shard {
         Ok(())
     }
 
-    pub(super) fn discard_block(&mut self, io: &mut ShardIo, client: &mut Client) -> Outcome {
-        self.forget_block(client).ok_or(DISCARD_WITHOUT)?;
-        self.unwatch(io, client);
-        Ok(())
-    }
-
     /// Ends MULTI without running anything.
     pub(in crate::shard) fn forget_block(&mut self, client: &mut Client) -> Option<()> {
         client.session.modes.in_multi = false;
@@ -129,7 +119,13 @@ impl Shard {
         let multi = client.block.queued.take().ok_or(EXEC_WITHOUT)?;
         let watched = client.block.watched.take();
         let Multi { batch, failed, traits, mut needs, .. } = *multi;
-        let refused = if failed { Err(ABORTED) } else { self.make_room_for_block(traits.flags()) };
+        let refused = if failed {
+            Err(ABORTED)
+        } else if self.gates.memory_limit {
+            self.make_room_for(traits.flags()).map_err(|error| aborted_by(&error))
+        } else {
+            Ok(())
+        };
         if let Err(error) = refused {
             self.recycle(batch);
             self.forget_watched(io, watched);
@@ -162,23 +158,17 @@ impl Shard {
         Ok(())
     }
 
-    /// Evicts to make room for a block, or aborts it.
-    fn make_room_for_block(&mut self, flags: Flags) -> Outcome {
-        if !self.gates.memory_limit {
-            return Ok(());
-        }
-        self.make_room_for(flags).map_err(|error| aborted_by(&error))
-    }
-
     /// Runs a block on the shard that has its keys, or as a transaction.
     fn place_block(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
-        let Some(only) = self.only_shard(client, &watched, needs) else {
+        let Some(only) = only_shard(&self.env, client, &watched, needs) else {
             return self.start_block_transaction(io, client, watched, needs);
         };
         if only != self.env.id {
             return self.send_block(io, client, only, watched);
         }
-        if self.gates.locks && !self.is_block_free(client, &watched) {
+        if self.gates.locks
+            && !is_block_free(&self.env, self.data.keyspace.hasher(), &self.transactions.locks, client, &watched)
+        {
             return self.start_block_transaction(io, client, watched, needs);
         }
         let broken = !watched.iter().all(|watched| self.is_unchanged(io, watched));
@@ -190,74 +180,12 @@ impl Shard {
         self.start_block(io, client, None, broken);
     }
 
-    /// Returns the single shard on which a block can run without a transaction, if there is one.
-    fn only_shard(&self, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
-        let slots = &self.env.slots;
-        if needs > Needs::HomeShard {
-            // Keys must be locked while the block waits for other shards, but without keys there is nothing to lock.
-            let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !self.names_keys(client);
-            return locks_nothing.then_some(self.env.id);
-        }
-        if slots.shard_count() == 1 {
-            return Some(self.env.id);
-        }
-        let batch = &client.block.running.as_ref()?.batch;
-        // A batch without commands would not identify its client.
-        let home = needs == Needs::HomeShard || batch.requests.is_empty();
-        let mut only = home.then_some(self.env.id);
-        let mut several = false;
-        let mut meet = |slot: u16| {
-            let shard = slots.shard_of(slot);
-            several |= *only.get_or_insert(shard) != shard;
-        };
-        watched.iter().for_each(|watched| meet(watched.hash.slot));
-        for request in &batch.requests {
-            let command = self.env.commands.get(request.command);
-            for_each_claim(command, &batch.args(request), 0, |_, key, _| meet(slots::slot_of(key)));
-        }
-        if several { None } else { Some(only.unwrap_or(self.env.id)) }
-    }
-
-    /// Whether any command of the client's block names keys.
-    fn names_keys(&self, client: &Client) -> bool {
-        let Some(running) = &client.block.running else { return false };
-        running.batch.requests.iter().any(|request| {
-            let mut any = false;
-            for_each_claim(self.env.commands.get(request.command), &running.batch.args(request), 0, |_, _, _| {
-                any = true
-            });
-            any
-        })
-    }
-
-    /// Returns whether a block with only local keys is free of lock conflicts. Watched keys count, because an
-    /// acknowledged change may still be on its way back here.
-    fn is_block_free(&self, client: &Client, watched: &[Watched]) -> bool {
-        let Some(running) = &client.block.running else { return true };
-        let unlocked = |watched: &Watched| self.transactions.locks.is_free(lock_key(watched.hash), Mode::Shared);
-        watched.iter().all(unlocked)
-            && running
-                .batch
-                .requests
-                .iter()
-                .all(|request| self.are_keys_unlocked(request.command, &running.batch.args(request)))
-    }
-
-    /// Returns whether a command with only local keys is free of lock conflicts.
-    pub(in crate::shard) fn are_keys_unlocked(&self, id: CommandId, args: &Args<'_>) -> bool {
-        let mut free = true;
-        for_each_lock(self.env.commands.get(id), args, self.data.keyspace.hasher(), |key, mode| {
-            free = free && self.transactions.locks.is_free(key, mode);
-        });
-        free
-    }
-
     fn start_block_transaction(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
         let mut plan = Plan::new(&self.env.slots, client.socket);
         if needs == Needs::Everything {
             plan.all(Mode::Exclusive);
         } else if let Some(running) = &client.block.running {
-            self.plan_block(&mut plan, &running.batch);
+            plan_block(&self.env, &self.data.keyspace, &mut plan, &running.batch);
         }
         // Unwatch after the check-out has been sent, so that each owner still has the versions when it compares them.
         client.block.unwatch_after = watched.clone();
@@ -299,7 +227,7 @@ impl Shard {
                 return self.run_block(io, client, &Verdict::WatchFailed);
             }
             let mut plan = Plan::new(&self.env.slots, client.socket);
-            self.plan_block(&mut plan, &running.batch);
+            plan_block(&self.env, &self.data.keyspace, &mut plan, &running.batch);
             if plan.involves_other_shards(self.env.id) {
                 plan.mark_locked();
                 (running.is_probing, client.session.modes.in_block) = (true, true);
@@ -311,13 +239,6 @@ impl Shard {
         self.run_block(io, client, &verdict);
     }
 
-    fn plan_block(&self, plan: &mut Plan, batch: &Batch) {
-        for request in &batch.requests {
-            let command = self.env.commands.get(request.command);
-            plan.command(&self.data.keyspace, command, &batch.args(request), request.origin.database.into());
-        }
-    }
-
     /// Runs the client's block, or replies with the reason why it cannot run.
     pub(super) fn run_block(&mut self, io: &mut ShardIo, client: &mut Client, verdict: &Verdict) {
         let Some(running) = &mut client.block.running else { return };
@@ -327,8 +248,8 @@ impl Shard {
         }
         self.clients.ensure_output_buffer(client);
         let start = client.reply_start();
-        self.begin_reply(client, verdict, count);
-        self.mute(client, start);
+        begin_reply(&mut self.metrics.stats, client, verdict, count);
+        mute(client, start);
         client.session.modes.in_block = true;
         self.continue_block(io, client);
         if self.gates.cluster
@@ -336,17 +257,6 @@ impl Shard {
         {
             running.tentative = self.writable_slot(&running.batch).map(|slot| Tentative { slot, start: Some(start) });
         }
-    }
-
-    /// Returns whether the client's output must be held, because the reply of its running block may be replaced.
-    #[cold]
-    pub(in crate::shard) fn holds_tentative_reply(client: &mut Client) -> bool {
-        let fits = client.written_bytes() <= TENTATIVE_REPLY_BYTES;
-        let Some(tentative) = client.block.running.as_mut().and_then(|running| running.tentative.as_mut()) else {
-            return false;
-        };
-        tentative.start = tentative.start.filter(|_| fits);
-        tentative.start.is_some()
     }
 
     /// Withdraws the reply of a block whose slot was lost. Its writes are removed with the slot's keys, so they must
@@ -359,8 +269,8 @@ impl Shard {
             return;
         };
         client.drop_reply(start);
-        self.begin_reply(client, &Verdict::Refused(error), 0);
-        self.mute(client, start);
+        begin_reply(&mut self.metrics.stats, client, &Verdict::Refused(error), 0);
+        mute(client, start);
     }
 
     /// Decides whether a block runs, now that its keys are available. The node's state may have changed since EXEC was
@@ -379,24 +289,15 @@ impl Shard {
         }
     }
 
-    /// Writes the header of EXEC's reply, or the whole reply if the block does not run.
-    fn begin_reply(&mut self, client: &mut Client, verdict: &Verdict, commands: usize) {
-        let mut writer = Writer::new(&mut client.output.ready, client.session.proto);
-        match verdict {
-            Verdict::Runs => writer.array(commands),
-            Verdict::WatchFailed => writer.null_array(),
-            Verdict::Refused(error) => {
-                writer.error(error.message());
-                self.metrics.stats.record_error(error.message());
-            }
-        }
-    }
-
     /// Runs the client's block until a command needs a task or remote keys, or all have run.
     pub(in crate::shard) fn continue_block(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(mut running) = client.block.running.take() else { return };
         while running.next < running.batch.requests.len() {
-            if running.fetches && running.next >= running.fetched && self.fetch(io, client, &mut running) {
+            if running.fetches
+                && running.next >= running.fetched
+                && let Some(plan) = plan_fetch(&self.env, &self.data.keyspace, client, &mut running)
+            {
+                self.begin_transaction(io, plan, Work::Step { socket: client.socket });
                 client.block.running = Some(running);
                 return;
             }
@@ -443,41 +344,13 @@ impl Shard {
             }
         }
         running.log = self.data.log.leave_block();
-        self.mute(client, start);
+        mute(client, start);
         // Keys fetched for a step are returned by that step's own transaction.
         if let Some(number) = running.transaction.filter(|_| !running.fetches) {
             self.collect_changes(number);
         }
         if let Some(messages) = self.pubsub.take_deferred(client) {
             running.deferred_pushes.append(&messages);
-        }
-    }
-
-    /// Fetches the keys for the next commands of a block that has locked everything, up to the first that is not a
-    /// plain data command. Returns whether any key is on another shard.
-    fn fetch(&mut self, io: &mut ShardIo, client: &Client, running: &mut Running) -> bool {
-        let mut plan = Plan::new(&self.env.slots, client.socket);
-        running.fetched = running.next;
-        for request in running.batch.requests[running.next..].iter().take(COMMANDS_PER_FETCH) {
-            let (command, args) = (self.env.commands.get(request.command), running.batch.args(request));
-            if !matches!(command.handler, Handler::Data(_)) || uses_pattern_keys(command.name, &args) {
-                break;
-            }
-            plan.command(&self.data.keyspace, command, &args, client.session.database);
-            running.fetched += 1;
-        }
-        let away = plan.involves_other_shards(self.env.id);
-        if away {
-            plan.mark_locked();
-            self.begin_transaction(io, plan, Work::Step { socket: client.socket });
-        }
-        away
-    }
-
-    /// Drops the reply that was just written if the client is muted.
-    fn mute(&mut self, client: &mut Client, start: ReplyStart) {
-        if client.output.muted {
-            client.drop_reply(start);
         }
     }
 
@@ -525,7 +398,8 @@ impl Shard {
             self.push_message(client, &later);
         }
         self.flush_deferred_pushes(client);
-        self.record_exec(started);
+        let nanoseconds = self.metrics.nanoseconds_since(started);
+        self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
         self.clients.mark_for_flush(client);
         if !client.session.modes.from_primary {
             client.traffic.last_command = Some(self.dispatch.exec_id);
@@ -537,11 +411,6 @@ impl Shard {
         }
     }
 
-    fn record_exec(&mut self, started: u64) {
-        let nanoseconds = self.metrics.nanoseconds_since(started);
-        self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
-    }
-
     // A block on the shard that has all its keys
 
     /// Decides whether a block from another shard runs.
@@ -549,7 +418,7 @@ impl Shard {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
-        block.verdict = self.decide_verdict(batch, self.traits_of(&batch.requests), broken);
+        block.verdict = self.decide_verdict(batch, traits_of(&self.env, &batch.requests), broken);
         let runs = matches!(block.verdict, Verdict::Runs);
         batch.block = Some(block);
         runs
@@ -571,7 +440,7 @@ impl Shard {
             let client = &mut connection.client;
             if !std::mem::take(&mut client.output.muted) {
                 shard.clients.ensure_output_buffer(client);
-                shard.begin_reply(client, verdict, batch.requests.len());
+                begin_reply(&mut shard.metrics.stats, client, verdict, batch.requests.len());
                 client.output.ready.append(&batch.replies);
                 client.output.overflowed |= batch.responses.iter().any(|response| response.too_large);
                 client.output.reply_needs_fsync |= batch.responses.iter().any(|response| response.reply_needs_fsync);
@@ -605,4 +474,35 @@ impl Shard {
 pub fn aborted_by(error: &Error) -> Error {
     let text = error.message();
     Error::concat(&[b"EXECABORT Transaction discarded because of: ", text.strip_prefix(b"ERR ").unwrap_or(text)])
+}
+
+/// Writes the header of EXEC's reply, or the whole reply if the block does not run.
+fn begin_reply(stats: &mut ShardStats, client: &mut Client, verdict: &Verdict, commands: usize) {
+    let mut writer = Writer::new(&mut client.output.ready, client.session.proto);
+    match verdict {
+        Verdict::Runs => writer.array(commands),
+        Verdict::WatchFailed => writer.null_array(),
+        Verdict::Refused(error) => {
+            writer.error(error.message());
+            stats.record_error(error.message());
+        }
+    }
+}
+
+/// Drops the reply that was just written if the client is muted.
+fn mute(client: &mut Client, start: ReplyStart) {
+    if client.output.muted {
+        client.drop_reply(start);
+    }
+}
+
+/// Returns whether the client's output must be held, because the reply of its running block may be replaced.
+#[cold]
+pub fn holds_tentative_reply(client: &mut Client) -> bool {
+    let fits = client.written_bytes() <= TENTATIVE_REPLY_BYTES;
+    let Some(tentative) = client.block.running.as_mut().and_then(|running| running.tentative.as_mut()) else {
+        return false;
+    };
+    tentative.start = tentative.start.filter(|_| fits);
+    tentative.start.is_some()
 }

@@ -15,15 +15,20 @@ use std::collections::BTreeMap;
 
 use hashbrown::HashSet;
 
-use super::cross_shard::Work;
+use super::Transactions;
+use super::blocked_clients::blocked_by;
+use super::in_progress::Work;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
 use crate::session::batch::{Batch, Request};
-use crate::shard::{Shard, ShardIo};
+use crate::session::table::ClientTable;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::admission::node_state::traits_of;
+use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::Parts;
 
 /// Work that waits for a pause to end.
-pub enum Postponed {
+enum Postponed {
     /// Commands or a block from clients of shard `from`.
     Commands { from: usize, batch: Box<Batch> },
     /// A transaction's requests to each shard, and its work.
@@ -40,76 +45,56 @@ pub struct PostponedQueue {
 }
 
 impl PostponedQueue {
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// Returns whether a connection of shard `from` has postponed commands here.
+    pub fn has_commands_of(&self, from: usize, socket: SocketId) -> bool {
+        self.senders.contains(&(from, socket))
+    }
+
+    /// Returns whether otherwise runnable commands must wait for a pause to end.
+    #[inline]
+    pub fn must_wait(&self, env: &Env, gates: &Gates, from: usize, requests: &[Request]) -> bool {
+        gates.paused
+            && (traits_of(env, requests).may_propagate()
+                || requests.iter().any(|request| self.has_commands_of(from, request.origin.socket)))
+    }
+
+    /// Postpones a batch until the pause ends. `arrival` is its place in the order of lock requests.
+    pub(super) fn add_batch(&mut self, arrival: u64, from: usize, batch: Box<Batch>) {
+        self.senders.extend(batch.requests.iter().map(|request| (from, request.origin.socket)));
+        self.waiting.insert(arrival, Postponed::Commands { from, batch });
     }
 }
 
 impl Shard {
-    /// Returns whether a connection of shard `from` has postponed commands here.
-    pub(in crate::shard) fn has_postponed(&self, from: usize, socket: SocketId) -> bool {
-        self.transactions.in_progress.postponed.senders.contains(&(from, socket))
-    }
-
-    /// Returns whether otherwise runnable commands must wait for a pause to end.
-    pub(in crate::shard) fn waits_for_pause(&self, from: usize, requests: &[Request]) -> bool {
-        self.gates.paused
-            && (self.traits_of(requests).may_propagate()
-                || requests.iter().any(|request| self.has_postponed(from, request.origin.socket)))
-    }
-
-    /// Postpones a batch until the pause ends. `arrival` is its arrival number, if it has already waited for a lock.
-    pub(in crate::shard) fn postpone_batch(&mut self, arrival: Option<u64>, from: usize, batch: Box<Batch>) {
-        let arrival = arrival.unwrap_or_else(|| self.transactions.locks.next_arrival());
-        let all = &mut self.transactions.in_progress.postponed;
-        all.senders.extend(batch.requests.iter().map(|request| (from, request.origin.socket)));
-        all.waiting.insert(arrival, Postponed::Commands { from, batch });
-    }
-
     /// Postpones a ready transaction if it must wait for a pause to end, releasing its locks for a later retry. Returns
     /// whether it did.
     pub(super) fn postpone_transaction(&mut self, io: &mut ShardIo, number: usize) -> bool {
-        let Some(work) = self.transactions.in_progress.take_work(number) else { return false };
-        if !self.traits_of_work(&work).may_propagate() {
-            self.transactions.in_progress.set_work(number, work);
-            return false;
-        }
-        let parts = self.transactions.in_progress.parts_for_retry(number);
-        let arrival = self.transactions.locks.next_arrival();
-        self.transactions.in_progress.postponed.waiting.insert(arrival, Postponed::Transaction { parts, work });
-        self.give_back_all(io, number);
+        let Transactions { in_progress, locks, postponed, .. } = &mut self.transactions;
+        let may_propagate = |work: &Work| traits_of_work(&self.env, &self.clients, work).may_propagate();
+        let Some(work) = in_progress.take_work_if(number, may_propagate) else { return false };
+        let parts = in_progress.parts_for_retry(number);
+        postponed.waiting.insert(locks.next_arrival(), Postponed::Transaction { parts, work });
+        let actions = in_progress.check_in_all(number);
+        self.execute_actions(io, number, actions);
         true
-    }
-
-    fn traits_of_work(&self, work: &Work) -> CombinedFlags {
-        match work {
-            Work::Command { batch, .. } => self.traits_of(&batch.requests),
-            Work::Block { socket } => {
-                let running = self.clients.get(*socket).and_then(|client| client.block.running.as_ref());
-                running.map_or(CombinedFlags::default(), |running| running.traits)
-            }
-            Work::Serve { turn, .. } => match self.command_of_waiter(*turn) {
-                Some(id) => CombinedFlags::of(self.env.commands.get(id)),
-                None => CombinedFlags::default(),
-            },
-            // Its block has begun, and runs as a whole.
-            Work::Step { .. } => CombinedFlags::default(),
-            Work::Script(job) => job.traits(),
-            Work::Task { traits, .. } => *traits,
-        }
     }
 
     /// Resumes all postponed work once the pause is over.
     #[inline]
     pub(in crate::shard) fn resume_after_pause(&mut self, io: &mut ShardIo) {
-        if !self.transactions.in_progress.postponed.is_empty() && !self.pauses.is_paused() {
+        if !self.transactions.postponed.is_empty() && !self.pauses.is_paused() {
             self.run_postponed(io);
         }
     }
 
     #[cold]
     fn run_postponed(&mut self, io: &mut ShardIo) {
-        for waiting in std::mem::take(&mut self.transactions.in_progress.postponed).waiting.into_values() {
+        for waiting in std::mem::take(&mut self.transactions.postponed).waiting.into_values() {
             match waiting {
                 // Run directly. Held-back batches arrived later, as did those waiting for a client to read, so queueing
                 // with them would reorder commands.
@@ -117,11 +102,29 @@ impl Shard {
                 Postponed::Transaction { parts, work }
                     if parts.iter().any(|(_, part)| part.claims.whole().is_some()) =>
                 {
-                    self.transactions.in_progress.waiting_whole.push_back((parts, work));
+                    self.transactions.whole_node.push(parts, work);
                 }
                 Postponed::Transaction { parts, work } => drop(self.begin_queued(io, parts, work)),
             }
         }
         self.begin_next_whole_node(io);
+    }
+}
+
+fn traits_of_work(env: &Env, clients: &ClientTable, work: &Work) -> CombinedFlags {
+    match work {
+        Work::Command { batch, .. } => traits_of(env, &batch.requests),
+        Work::Block { socket } => {
+            let running = clients.get(*socket).and_then(|client| client.block.running.as_ref());
+            running.map_or(CombinedFlags::default(), |running| running.traits)
+        }
+        Work::Serve { turn, .. } => match blocked_by(clients, *turn) {
+            Some(blocked) => CombinedFlags::of(env.commands.get(blocked.command)),
+            None => CombinedFlags::default(),
+        },
+        // Its block has begun, and runs as a whole.
+        Work::Step { .. } => CombinedFlags::default(),
+        Work::Script(job) => job.traits(),
+        Work::Task { traits, .. } => *traits,
     }
 }

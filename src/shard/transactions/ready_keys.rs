@@ -16,17 +16,13 @@
 //!
 //! No waiter is served during a client pause. The keys are rechecked when it ends.
 
-use std::collections::VecDeque;
-
-use hashbrown::{HashMap, HashSet};
-
-use super::cross_shard::{Waiter, Work};
+use super::blocked_clients::{plan_of_waiter, second_key_of};
+use super::in_progress::Work;
+use super::rounds::ReadyKeys;
 use crate::commands::blocking::ValueView;
-use crate::keyspace::{KeyHash, Kind};
 use crate::shard::limits::READERS_PER_VISIT;
-use crate::shard::{Message, Notice, Shard, ShardIo};
-use crate::transaction::checkout::{CheckOut, Plan, lock_key};
-use crate::transaction::locks::{Claims, Mode, Ticket};
+use crate::shard::{Env, Message, Notice, Shard, ShardIo};
+use crate::transaction::checkout::{CheckOut, Plan};
 use crate::transaction::waiters::{KeyId, Turn};
 
 /// A ready key on its way to a waiter and back.
@@ -48,163 +44,26 @@ pub struct Serving {
     offer: Option<Box<ReadyKey>>,
 }
 
-/// The rounds in progress on one shard.
-#[derive(Default)]
-pub struct ReadyKeys {
-    /// The lock under which each round holds its key.
-    locks: HashMap<KeyId, Ticket>,
-    /// Number of rounds running under each lock.
-    rounds_of: HashMap<Ticket, usize>,
-    /// Rounds that can continue. A round whose waiter was served locally continues before the next begins, so that
-    /// several keys filled by one block are drained one after the other, as in Redis.
-    pub(super) ready: VecDeque<KeyId>,
-    /// Ready keys that are still locked by the transaction that made them ready.
-    unclaimed: Names,
-    /// Keys that became ready during a client pause.
-    parked: Names,
-}
-
-/// A set of keys, in the order in which they became ready.
-#[derive(Default)]
-struct Names {
-    list: Vec<KeyId>,
-    known: HashSet<KeyId>,
-}
-
-impl Names {
-    fn is_empty(&self) -> bool {
-        self.list.is_empty()
+impl Serving {
+    /// Returns the turn for a key that another shard offers.
+    pub fn of(offer: Box<ReadyKey>) -> Serving {
+        Serving { turn: offer.turn, name: offer.name, offer: Some(offer) }
     }
 
-    fn add(&mut self, name: KeyId) {
-        if self.known.insert(name) {
-            self.list.push(name);
+    /// Returns the key to its owner, where the round continues.
+    fn give_back(self, env: &Env, io: &mut ShardIo, ready_keys: &mut ReadyKeys) {
+        match self.offer {
+            Some(offer) => io.post(env.slots.shard_of(self.name.slot), Message::ReadyKeyBack(offer)),
+            None => ready_keys.continue_first(self.name),
         }
     }
-
-    /// Removes and returns all keys.
-    fn take(&mut self) -> Vec<KeyId> {
-        std::mem::take(self).list
-    }
-}
-
-impl ReadyKeys {
-    /// Returns whether no locked key is reserved for a waiter.
-    #[inline]
-    pub fn is_idle(&self) -> bool {
-        self.rounds_of.is_empty() && self.unclaimed.is_empty()
-    }
-
-    /// Returns whether no key is reserved and no round is ready to continue without its lock.
-    pub fn is_fully_idle(&self) -> bool {
-        self.is_idle() && self.ready.is_empty()
-    }
-}
-
-fn claims(name: KeyId) -> Claims {
-    Claims::one(lock_key(name.key_hash()), Mode::Exclusive)
 }
 
 impl Shard {
-    /// Reserves a changed key for its waiters, if the change made it ready.
-    pub(in crate::shard) fn key_changed(&mut self, db: usize, hash: KeyHash) {
-        let name = KeyId::new(db, hash);
-        if !self.is_ready(name) {
-            return;
-        }
-        if self.pauses.is_paused() {
-            return self.transactions.ready_keys.parked.add(name);
-        }
-        match self.transactions.locks.try_acquire(&claims(name)) {
-            Some(ticket) => self.begin_round(name, ticket),
-            // The writer still holds the lock, and passes it on.
-            None if self.transactions.locks.is_exclusive(lock_key(name.key_hash())) => {
-                self.transactions.ready_keys.unclaimed.add(name)
-            }
-            // The key expired under shared locks, which are not passed on.
-            None => self.queue_round(name),
-        }
-        self.set_lock_gate();
-    }
-
-    /// Queues for a key's lock, to check then whether the key is ready.
-    fn queue_round(&mut self, name: KeyId) {
-        self.acquire(&claims(name), Waiter::Round(name));
-    }
-
-    /// Rechecks every awaited key of a database whose contents were replaced.
-    pub(in crate::shard) fn database_changed(&mut self, db: usize) {
-        for name in self.transactions.waiters.in_database(db) {
-            self.key_changed(name.db, name.key_hash());
-        }
-    }
-
-    /// Returns the type of an awaited key's value.
-    fn kind_of(&self, name: KeyId) -> Option<Kind> {
-        self.data
-            .keyspace
-            .peek(name.db, name.key_hash(), self.transactions.waiters.key(name)?, self.env.now_ms)
-            .map(|(kind, _)| kind)
-    }
-
-    pub(super) fn is_ready(&self, name: KeyId) -> bool {
-        let kind = self.kind_of(name);
-        self.transactions.waiters.is_wanted(name, kind)
-    }
-
-    fn begin_round(&mut self, name: KeyId, ticket: Ticket) {
-        if self.transactions.waiters.begin_round(name) {
-            self.transactions.ready_keys.locks.insert(name, ticket);
-            *self.transactions.ready_keys.rounds_of.entry(ticket).or_default() += 1;
-            self.transactions.ready_keys.ready.push_back(name);
-        }
-    }
-
-    /// Starts rounds for the ready keys that a lock covers, before it is released. Returns whether there are any, in
-    /// which case the lock must be kept.
-    pub(super) fn claim_ready(&mut self, ticket: Ticket) -> bool {
-        for name in self.transactions.ready_keys.unclaimed.take() {
-            if !self.transactions.locks.covers(ticket, lock_key(name.key_hash())) {
-                self.transactions.ready_keys.unclaimed.add(name);
-            } else {
-                self.offer_round(name, ticket);
-            }
-        }
-        self.transactions.ready_keys.rounds_of.contains_key(&ticket)
-    }
-
-    /// Begins a round for a locked key if it is ready. During a pause, parks the key instead.
-    fn offer_round(&mut self, name: KeyId, ticket: Ticket) {
-        if !self.is_ready(name) {
-            return;
-        }
-        if self.pauses.is_paused() {
-            self.transactions.ready_keys.parked.add(name);
-        } else {
-            self.begin_round(name, ticket);
-        }
-    }
-
-    /// Queues the keys that became ready during a pause for their locks.
-    pub(in crate::shard) fn unpark(&mut self) {
-        for name in self.transactions.ready_keys.parked.take() {
-            self.queue_round(name);
-        }
-    }
-
-    /// Begins a round for a key whose lock was granted, or releases the lock if there is nothing to serve.
-    pub(super) fn start_round(&mut self, name: KeyId, ticket: Ticket) {
-        self.offer_round(name, ticket);
-        if !self.transactions.ready_keys.rounds_of.contains_key(&ticket) {
-            self.release_lock(ticket);
-        }
-    }
-
     /// Continues a round: serves the next waiter locally, offers it the key, or ends the round.
     pub(super) fn continue_round(&mut self, io: &mut ShardIo, name: KeyId) {
         if self.pauses.is_paused() {
-            self.transactions.ready_keys.parked.add(name);
-            self.transactions.waiters.abort_round(name);
+            self.rounds().park(name);
             return self.end_round(name);
         }
         let value = self
@@ -226,28 +85,16 @@ impl Shard {
     }
 
     fn end_round(&mut self, name: KeyId) {
-        let Some(ticket) = self.transactions.ready_keys.locks.remove(&name) else { return };
-        if let Some(rounds) = self.transactions.ready_keys.rounds_of.get_mut(&ticket) {
-            *rounds -= 1;
-            if *rounds == 0 {
-                self.transactions.ready_keys.rounds_of.remove(&ticket);
-                self.release_lock(ticket);
-            }
-        }
-        if self.transactions.waiters.is_empty() {
+        if self.rounds().end(name) && self.transactions.waiters.is_empty() {
             self.set_gates();
         }
     }
 
-    /// On the waiter's shard: handles the offer of a key.
-    pub(in crate::shard) fn on_ready_key(&mut self, io: &mut ShardIo, offer: Box<ReadyKey>) {
-        let (turn, name) = (offer.turn, offer.name);
-        self.take_turn(io, Serving { turn, name, offer: Some(offer) });
-    }
-
-    /// Runs the waiter's command, after borrowing its second key if it needs one.
-    fn take_turn(&mut self, io: &mut ShardIo, serving: Serving) {
-        let Some((second, key)) = self.second_key_of(serving.turn) else { return self.serve_turn(io, serving, None) };
+    /// On the waiter's shard: runs the waiter's command, after borrowing its second key if it needs one.
+    pub(in crate::shard) fn take_turn(&mut self, io: &mut ShardIo, serving: Serving) {
+        let Some((second, key)) = second_key_of(&self.clients, self.data.keyspace.hasher(), serving.turn) else {
+            return self.serve_turn(io, serving, None);
+        };
         let socket = serving.turn.waiter.socket;
         let checkout = Box::new(CheckOut::for_key(socket, second.db, second.key_hash(), &key));
         self.notify(io, self.env.slots.shard_of(second.slot), Notice::SecondKeyWanted(serving, checkout));
@@ -266,7 +113,7 @@ impl Shard {
         if checkout.granted && to != self.env.id {
             self.lend(io, &mut checkout);
         }
-        self.set_lock_gate();
+        self.transactions.locks.update_gate(&mut self.gates);
         self.notify(io, to, Notice::SecondKey(serving, checkout));
     }
 
@@ -281,10 +128,10 @@ impl Shard {
         if checkout.granted {
             return self.serve_turn(io, serving, Some((owner, checkout)));
         }
-        match self.plan_of_waiter(serving.turn) {
+        match plan_of_waiter(&self.env, &self.data.keyspace, &self.clients, serving.turn) {
             Some(plan) => self.postpone(io, serving, plan),
             // The client is not blocked any more.
-            None => self.give_back(io, serving),
+            None => serving.give_back(&self.env, io, &mut self.transactions.ready_keys),
         }
     }
 
@@ -316,15 +163,7 @@ impl Shard {
             Some((owner, checkout)) => io.post(owner, Message::CheckIn(checkout)),
             None => {}
         }
-        self.give_back(io, serving);
-    }
-
-    /// Returns the key to its owner, where the round continues.
-    fn give_back(&mut self, io: &mut ShardIo, serving: Serving) {
-        match serving.offer {
-            Some(offer) => io.post(self.env.slots.shard_of(serving.name.slot), Message::ReadyKeyBack(offer)),
-            None => self.transactions.ready_keys.ready.push_front(serving.name),
-        }
+        serving.give_back(&self.env, io, &mut self.transactions.ready_keys);
     }
 
     /// Serves the waiter through a transaction over all its command's keys. Until then the round holds no lock and
@@ -341,12 +180,6 @@ impl Shard {
         self.begin_transaction(io, plan, Work::Serve { turn, name });
     }
 
-    /// On the owner: resumes a round after a postponed turn, whose transaction still holds the key's lock.
-    pub(super) fn resume_round(&mut self, name: KeyId) {
-        self.transactions.waiters.abort_round(name);
-        self.key_changed(name.db, name.key_hash());
-    }
-
     /// On the owner: takes a key back. A waiter that was served has already left the queues.
     pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, mut offer: ReadyKey) {
         offer.checkout.put_back(&mut self.data.keyspace);
@@ -354,6 +187,6 @@ impl Shard {
         if offer.postponed {
             return self.end_round(offer.name);
         }
-        self.transactions.ready_keys.ready.push_back(offer.name);
+        self.transactions.ready_keys.continue_last(offer.name);
     }
 }

@@ -98,17 +98,6 @@ impl Shard {
         (!gone || watched.expired) && self.transactions.watches.is_unchanged(watched)
     }
 
-    /// Marks the watched keys of a database that is being flushed or swapped as modified, if they exist before or
-    /// after.
-    pub(in crate::shard) fn touch_watched_keys(&mut self, db: usize, other: Option<usize>) {
-        for hash in self.transactions.watches.in_database(db) {
-            let there = |db: usize| self.data.keyspace.has_hash(db, hash);
-            if there(db) || other.is_some_and(there) {
-                self.transactions.watches.modified(db, hash);
-            }
-        }
-    }
-
     fn swap_databases(&mut self, io: &mut ShardIo, a: usize, b: usize) {
         // First remove watched keys that have expired in either database. Later they would count as changed, as they do
         // in a block, where nothing is removed.
@@ -119,16 +108,16 @@ impl Shard {
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        self.touch_watched_keys(a, Some(b));
-        self.touch_watched_keys(b, Some(a));
+        self.transactions.touch_watched_keys(&self.data.keyspace, a, Some(b));
+        self.transactions.touch_watched_keys(&self.data.keyspace, b, Some(a));
         self.data.keyspace.swap_db(a, b);
         self.data.own_expiries.move_databases(|db| match db {
             _ if db == a => Some(b),
             _ if db == b => Some(a),
             _ => Some(db),
         });
-        self.database_changed(a);
-        self.database_changed(b);
+        self.rounds().database_changed(a);
+        self.rounds().database_changed(b);
     }
 }
 

@@ -273,6 +273,12 @@ impl Plan {
     }
 }
 
+impl From<Plan> for Parts {
+    fn from(plan: Plan) -> Parts {
+        plan.into_parts()
+    }
+}
+
 /// Calls `f` with the database and name of each key of a command, and whether the key is claimed for writing. Reports
 /// no keys if the arguments are malformed, because the handler rejects those.
 ///

@@ -198,7 +198,7 @@ impl Shard {
         self.install_libraries(load.libraries);
         self.note_all_keys_changed(io, 2 * id + 1);
         for database in 0..self.data.keyspace.databases() {
-            self.database_changed(database);
+            self.rounds().database_changed(database);
         }
         // When restoring from the node's own files, more data follows.
         self.set_loading(if self.env.role == Role::Restoring { Loading::Blocking } else { Loading::No });

@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::resp::Args;
 use crate::session::batch::Request;
 use crate::session::client::Client;
+use crate::shard::Env;
 use crate::shard::role::{Loading, Role};
 use crate::shard::{Shard, Shared};
 
@@ -82,14 +83,6 @@ impl Shard {
         }
     }
 
-    /// Returns the combined traits of batched requests, excluding those from the primary.
-    pub(in crate::shard) fn traits_of(&self, requests: &[Request]) -> CombinedFlags {
-        let requests = requests.iter().filter(|request| !request.origin.from_primary);
-        requests.fold(CombinedFlags::default(), |all, request| {
-            all.and(CombinedFlags::of(self.env.commands.get(request.command)))
-        })
-    }
-
     /// Checks that the node's state allows commands with these traits to run or be queued.
     #[inline(never)]
     pub(in crate::shard) fn check_node_state(&self, traits: CombinedFlags) -> Outcome {
@@ -99,7 +92,7 @@ impl Shard {
             self.disk_trouble()?;
             // The calls of a script are checked in `may_call`, which exempts the busy script itself.
             if !self.data.in_script {
-                self.check_writes_while_busy()?;
+                self.env.shared.long_scripts.check_writes(self.env.role)?;
             }
         }
         match self.env.role {
@@ -135,4 +128,11 @@ impl Shard {
         let wanted = self.env.config.min_replicas_to_write as usize;
         !requires_replicas(&self.env.config) || self.env.shared.good_replicas.load(Ordering::Relaxed) >= wanted
     }
+}
+
+/// Returns the combined traits of batched requests, excluding those from the primary.
+pub fn traits_of(env: &Env, requests: &[Request]) -> CombinedFlags {
+    let requests = requests.iter().filter(|request| !request.origin.from_primary);
+    requests
+        .fold(CombinedFlags::default(), |all, request| all.and(CombinedFlags::of(env.commands.get(request.command))))
 }

@@ -1,0 +1,162 @@
+//! The list of a shard's blocked clients, with their deadlines and the timer for the next one.
+//!
+//! The blocked command itself is stored in its client. [`blocking`](super::blocking) starts and ends the waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use super::blocking::run_timer;
+use crate::base::clock;
+use crate::keyspace::{Hasher, Keyspace};
+use crate::runtime::SocketId;
+use crate::session::client::Blocked;
+use crate::session::table::ClientTable;
+use crate::shard::Env;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::limits::HANG_UP_CHECKS_PER_ROUND;
+use crate::transaction::checkout::Plan;
+use crate::transaction::waiters::{KeyId, Turn, Waiter};
+
+/// A timer is set only for a deadline within this time. Housekeeping rechecks later deadlines before they are due.
+const TIMER_AHEAD_MS: u64 = 250;
+
+/// The blocked clients of one shard.
+#[derive(Default)]
+pub struct BlockedClients {
+    /// The blocked clients, by serial number.
+    sockets: BTreeMap<u64, SocketId>,
+    /// The serial of the last client checked for a hang-up.
+    last_checked: u64,
+    /// Pairs of deadline and serial number.
+    deadlines: BTreeSet<(u64, u64)>,
+    last_serial: u64,
+    /// When the most recently set timer fires.
+    alarm_ms: Option<u64>,
+}
+
+impl BlockedClients {
+    pub fn len(&self) -> usize {
+        self.sockets.len()
+    }
+
+    /// Returns the number of clients blocked with a timeout.
+    pub fn with_timeout(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    /// Adds a client of this shard under a new serial number.
+    pub(super) fn insert(&mut self, shard: usize, socket: SocketId, until_ms: Option<u64>) -> Waiter {
+        self.last_serial += 1;
+        let serial = self.last_serial;
+        self.sockets.insert(serial, socket);
+        self.deadlines.extend(until_ms.map(|at| (at, serial)));
+        Waiter { shard, socket, serial }
+    }
+
+    pub(super) fn remove(&mut self, waiter: Waiter, until_ms: Option<u64>) {
+        self.sockets.remove(&waiter.serial);
+        if let Some(at) = until_ms {
+            self.deadlines.remove(&(at, waiter.serial));
+        }
+    }
+
+    /// Returns all blocked clients, in the order in which they blocked.
+    pub(super) fn sockets(&self) -> Vec<SocketId> {
+        self.sockets.values().copied().collect()
+    }
+
+    /// Returns the next clients to check for a silent disconnect. Such a client could otherwise be served in place of a
+    /// live one until the sweep finds it.
+    pub fn next_to_check(&mut self) -> Vec<SocketId> {
+        let unchecked = (Bound::Excluded(self.last_checked), Bound::Unbounded);
+        let next = self.sockets.range(unchecked).take(HANG_UP_CHECKS_PER_ROUND);
+        let (serials, sockets): (Vec<u64>, Vec<SocketId>) = next.map(|(serial, socket)| (*serial, *socket)).unzip();
+        self.last_checked = serials.last().copied().unwrap_or(0);
+        sockets
+    }
+
+    /// Sets a timer for the next timeout or the end of a pause, if that is soon.
+    pub fn set_timer(&mut self, env: &Env, pauses: &Pauses) {
+        let deadline = self.deadlines.first().map(|(at, _)| *at);
+        let end_of_pause = pauses.by_client().map(|pause| pause.until_ms);
+        let Some(next) = deadline.into_iter().chain(end_of_pause).min() else { return };
+        let now_ms = clock::unix_ms();
+        if next > now_ms + TIMER_AHEAD_MS || self.alarm_ms.is_some_and(|alarm| alarm <= next) {
+            return;
+        }
+        if let Some((core, tasks)) = env.executor() {
+            self.alarm_ms = Some(next);
+            tasks.spawn(run_timer(core, next, next.saturating_sub(now_ms)));
+        }
+    }
+
+    /// Notes that the timer for `alarm_ms` has fired.
+    pub(super) fn on_alarm(&mut self, alarm_ms: u64) {
+        self.alarm_ms.take_if(|alarm| *alarm == alarm_ms);
+    }
+
+    /// Removes the earliest deadline that has passed, and returns its client.
+    pub(super) fn pop_timed_out(&mut self, now_ms: u64) -> Option<SocketId> {
+        loop {
+            let (_, serial) = self.deadlines.first().copied().filter(|(at, _)| *at <= now_ms)?;
+            self.deadlines.pop_first();
+            if let Some(socket) = self.sockets.get(&serial) {
+                return Some(*socket);
+            }
+        }
+    }
+}
+
+/// Returns the blocked command whose turn it is, if it is still blocked.
+pub(super) fn blocked_by(clients: &ClientTable, turn: Turn) -> Option<&Blocked> {
+    clients.get(turn.waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == turn.waiter)
+}
+
+/// Returns the second key that a blocked command needs, if it is still blocked and needs one.
+pub(super) fn second_key_of(clients: &ClientTable, hasher: &Hasher, turn: Turn) -> Option<(KeyId, Box<[u8]>)> {
+    let blocked = blocked_by(clients, turn)?;
+    let (args, database) = (blocked.args.args(), blocked.database);
+    let key = args.get(blocked.extra_key?);
+    let of_turn = args.get(turn.argument);
+    (key != of_turn).then(|| (KeyId::new(database, hasher.hash(key)), key.into()))
+}
+
+/// Returns a transaction plan for all keys of a command, if it is still blocked.
+pub(super) fn plan_of_waiter(env: &Env, keyspace: &Keyspace, clients: &ClientTable, turn: Turn) -> Option<Plan> {
+    let blocked = blocked_by(clients, turn)?;
+    let mut plan = Plan::new(&env.slots, turn.waiter.socket);
+    plan.command(keyspace, env.commands.get(blocked.command), &blocked.args.args(), blocked.database);
+    Some(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn socket(index: u32) -> SocketId {
+        SocketId { index, generation: 0 }
+    }
+
+    #[test]
+    fn clients_time_out_in_deadline_order() {
+        let mut blocked = BlockedClients::default();
+        blocked.insert(0, socket(1), Some(30));
+        blocked.insert(0, socket(2), None);
+        blocked.insert(0, socket(3), Some(20));
+        let served = blocked.insert(0, socket(4), Some(10));
+        blocked.remove(served, Some(10));
+        assert_eq!((blocked.len(), blocked.with_timeout()), (3, 2));
+        assert_eq!(blocked.pop_timed_out(19), None);
+        assert_eq!([(); 3].map(|()| blocked.pop_timed_out(30)), [Some(socket(3)), Some(socket(1)), None]);
+    }
+
+    #[test]
+    fn hang_up_checks_cover_every_client_and_start_over() {
+        let mut blocked = BlockedClients::default();
+        for index in 0..=HANG_UP_CHECKS_PER_ROUND {
+            blocked.insert(0, socket(index as u32), None);
+        }
+        let counts = [(); 4].map(|()| blocked.next_to_check().len());
+        assert_eq!(counts, [HANG_UP_CHECKS_PER_ROUND, 1, 0, HANG_UP_CHECKS_PER_ROUND]);
+    }
+}

@@ -1,0 +1,281 @@
+//! The transactions that this shard coordinates: their work, their check-outs, and which of them are ready to run.
+//!
+//! Sends nothing. Its methods return the coordinator's [`Action`]s, which [`cross_shard`](super::cross_shard) executes.
+
+use slab::Slab;
+
+use crate::commands::Error;
+use crate::commands::traits::CombinedFlags;
+use crate::keyspace::Change;
+use crate::runtime::SocketId;
+use crate::runtime::task::Sender;
+use crate::session::batch::Batch;
+use crate::shard::data::Data;
+use crate::shard::push::tracking::Caching;
+use crate::shard::replication::Replication;
+use crate::shard::{Env, scripts};
+use crate::transaction::checkout::{CheckOut, Parts};
+use crate::transaction::coordinator::{Action, Answer, Coordinator, ShardSet};
+use crate::transaction::locks::Ticket;
+use crate::transaction::waiters::{KeyId, Turn};
+
+/// The result of a non-waiting transaction that finds a key locked. Clients never see it.
+const KEY_IS_LOCKED: Error = Error::text("TRYAGAIN a key is locked");
+
+/// The work that runs once all locks are held.
+pub enum Work {
+    /// One command, in a batch of its own.
+    Command { socket: SocketId, batch: Box<Batch> },
+    /// The block of a client that has sent EXEC.
+    Block { socket: SocketId },
+    /// The next commands of a client's running block, whose transaction holds the locks.
+    Step { socket: SocketId },
+    /// A blocked command whose turn was postponed until all its keys are available.
+    Serve { turn: Turn, name: KeyId },
+    /// A task, which receives the transaction's number and ends it itself. `traits` describes its work under the locks.
+    Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: CombinedFlags },
+    /// A script, which ends the transaction itself.
+    Script(Box<scripts::Job>),
+}
+
+impl Work {
+    /// Returns whether it may fail with BUSY instead of waiting for a script.
+    pub(super) fn can_be_refused(&self, replication: &Replication) -> bool {
+        match self {
+            Work::Command { socket, .. } | Work::Block { socket } | Work::Task { socket, .. } => {
+                !replication.is_applier(*socket)
+            }
+            Work::Script(job) => !job.is_from_primary(),
+            Work::Step { .. } | Work::Serve { .. } => false,
+        }
+    }
+
+    /// Returns the client whose disconnection cancels it, if there is one.
+    pub(super) fn client(&self) -> Option<SocketId> {
+        match self {
+            Work::Command { socket, .. } | Work::Block { socket } => Some(*socket),
+            Work::Step { .. } | Work::Serve { .. } | Work::Task { .. } | Work::Script(_) => None,
+        }
+    }
+}
+
+/// A transaction coordinated by this shard.
+struct Transaction {
+    coordinator: Coordinator,
+    /// The check-outs in ascending shard order. A check-out is `None` while it is with the keys' owner.
+    parts: Vec<(usize, Option<Box<CheckOut>>)>,
+    work: Option<Work>,
+    /// The error that its work receives if it ends without running.
+    refusal: Option<Error>,
+}
+
+/// This shard's transactions, by number.
+#[derive(Default)]
+pub struct InProgress {
+    slab: Slab<Transaction>,
+    /// Transactions that hold all their locks and have not run yet.
+    ready: Vec<usize>,
+    /// The work of transactions that ended without their locks.
+    refused: Vec<(Work, Error)>,
+}
+
+impl InProgress {
+    pub(super) fn len(&self) -> usize {
+        self.slab.len()
+    }
+
+    /// Adds a transaction. Returns its number and its first actions.
+    pub(super) fn begin(&mut self, parts: Parts, work: Work, can_be_refused: bool) -> (usize, Vec<Action>) {
+        let mut participants = ShardSet::default();
+        let mut parts: Vec<_> = parts.into_iter().map(|(shard, part)| (shard, Some(part))).collect();
+        parts.iter().for_each(|(shard, _)| participants.insert(*shard));
+        let mut actions = Vec::with_capacity(parts.len());
+        let (coordinator, refusal) = match &work {
+            Work::Script(job) if job.is_fetching() => {
+                (Coordinator::start_trying(participants, &mut actions), Some(KEY_IS_LOCKED))
+            }
+            _ => (Coordinator::start(participants, &mut actions), None),
+        };
+        let entry = self.slab.vacant_entry();
+        let number = entry.key();
+        for part in parts.iter_mut().filter_map(|(_, part)| part.as_mut()) {
+            (part.transaction, part.can_be_refused) = (number, can_be_refused);
+        }
+        entry.insert(Transaction { coordinator, parts, work: Some(work), refusal });
+        (number, actions)
+    }
+
+    /// Records a shard's answer to a check-out, and returns the next actions.
+    pub(super) fn on_answer(&mut self, from: usize, checkout: Box<CheckOut>) -> Vec<Action> {
+        let number = checkout.transaction;
+        let answer = if checkout.granted { Answer::Granted } else { Answer::Refused };
+        if checkout.refusal.is_some() {
+            let transaction = &mut self.slab[number];
+            transaction.refusal.clone_from(&checkout.refusal);
+            transaction.coordinator.abort();
+        }
+        *self.part(number, from) = Some(checkout);
+        let mut actions = Vec::new();
+        self.slab[number].coordinator.answer(from, answer, &mut actions);
+        actions
+    }
+
+    /// Returns the actions that check in all of a transaction's parts, which releases its locks.
+    pub(super) fn check_in_all(&mut self, number: usize) -> Vec<Action> {
+        let mut actions = Vec::new();
+        self.slab[number].coordinator.ran(&mut actions);
+        actions
+    }
+
+    /// Aborts a client's transaction, unless it has run or its number was reused. Returns the shard on which it waits
+    /// for a lock, if any.
+    pub(super) fn abort(&mut self, number: usize, client: SocketId) -> Option<usize> {
+        let transaction = self.slab.get_mut(number)?;
+        if transaction.work.as_ref()?.client() != Some(client) {
+            return None;
+        }
+        transaction.coordinator.abort();
+        transaction.coordinator.waits_for()
+    }
+
+    /// Removes a transaction that is done. If it was refused, its work is queued with the error.
+    pub(super) fn remove(&mut self, number: usize) {
+        let Transaction { work, refusal, .. } = self.slab.remove(number);
+        self.refused.extend(work.zip(refusal));
+    }
+
+    // Work that can resume
+
+    #[inline]
+    pub(super) fn has_runnable(&self) -> bool {
+        !(self.ready.is_empty() && self.refused.is_empty())
+    }
+
+    pub(super) fn mark_ready(&mut self, number: usize) {
+        self.ready.push(number);
+    }
+
+    pub(super) fn take_ready(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.ready)
+    }
+
+    /// Queues work that fails before its transaction has begun.
+    pub(super) fn refuse(&mut self, work: Work, error: Error) {
+        self.refused.push((work, error));
+    }
+
+    pub(super) fn take_refused(&mut self) -> Vec<(Work, Error)> {
+        std::mem::take(&mut self.refused)
+    }
+
+    /// Takes a transaction's work if it satisfies `predicate`.
+    pub(super) fn take_work_if(&mut self, number: usize, predicate: impl FnOnce(&Work) -> bool) -> Option<Work> {
+        self.slab[number].work.take_if(|work| predicate(work))
+    }
+
+    pub(super) fn take_work(&mut self, number: usize) -> Option<Work> {
+        self.slab[number].work.take()
+    }
+
+    // Check-outs
+
+    /// Returns a transaction's check-out for a shard, which is `None` while it is with that shard.
+    pub(super) fn part(&mut self, number: usize, shard: usize) -> &mut Option<Box<CheckOut>> {
+        let parts = &mut self.slab[number].parts;
+        match parts.iter_mut().find(|(of, _)| *of == shard) {
+            Some((_, part)) => part,
+            None => unreachable!("shard {shard} has no part in the transaction"),
+        }
+    }
+
+    /// Returns fresh copies of a transaction's requests to each shard, for a retry.
+    pub(super) fn parts_for_retry(&self, number: usize) -> Parts {
+        let again =
+            |(shard, part): &(usize, Option<Box<CheckOut>>)| Some((*shard, Box::new(part.as_ref()?.for_retry())));
+        self.slab[number].parts.iter().filter_map(again).collect()
+    }
+
+    /// Returns the locks that a transaction holds, with their shards.
+    pub fn tickets_of(&self, number: usize) -> impl Iterator<Item = (usize, Ticket)> {
+        self.slab[number].parts.iter().filter_map(|(shard, part)| Some((*shard, part.as_ref()?.ticket?)))
+    }
+
+    /// Returns the client on whose behalf a transaction runs, with its shard.
+    pub(super) fn author(&self, env: &Env, number: usize) -> Option<(usize, SocketId)> {
+        let part = self.slab[number].parts.iter().find_map(|(_, part)| part.as_ref())?;
+        Some((part.client_shard.unwrap_or(env.id), part.client))
+    }
+
+    /// Installs the entries borrowed from other shards. Returns whether a watched key has changed.
+    pub(super) fn accept_borrowed(&mut self, env: &Env, data: &mut Data, caching: &mut Caching, number: usize) -> bool {
+        let mut broken = false;
+        for (shard, part) in &mut self.slab[number].parts {
+            let Some(part) = part else { continue };
+            broken |= part.watch_failed;
+            if *shard != env.id {
+                caching.borrow_readers(part);
+                part.visit(data.borrowed());
+            }
+        }
+        broken
+    }
+
+    /// Records a change to a borrowed key, which its owner processes when the key is returned.
+    pub fn note_for_owner(&mut self, env: &Env, number: usize, change: &Change, key: &[u8]) {
+        let owner = env.slots.shard_of(change.hash.slot);
+        if let Some(part) = self.part(number, owner) {
+            part.changes.push(change.db, change.hash, key, change.what);
+        }
+    }
+
+    /// Moves the borrowed entries back into their check-outs.
+    pub(super) fn reclaim_borrowed(&mut self, env: &Env, data: &mut Data, caching: &mut Caching, number: usize) {
+        for (shard, part) in &mut self.slab[number].parts {
+            if let Some(part) = part.as_mut().filter(|_| *shard != env.id) {
+                caching.return_readers(part);
+                part.reclaim_entries(data.borrowed());
+            }
+        }
+        data.absorb_borrowed_stats();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::SlotMap;
+    use crate::transaction::checkout::Plan;
+    use crate::transaction::locks::Mode;
+
+    const CLIENT: SocketId = SocketId { index: 1, generation: 0 };
+
+    /// Begins a block on a node with one shard, and takes its check-out.
+    fn begin(all: &mut InProgress) -> (usize, Box<CheckOut>) {
+        let mut plan = Plan::new(&SlotMap::even(1), CLIENT);
+        plan.all(Mode::Exclusive);
+        let (number, _) = all.begin(plan.into_parts(), Work::Block { socket: CLIENT }, true);
+        (number, all.part(number, 0).take().unwrap())
+    }
+
+    #[test]
+    fn a_granted_transaction_runs_and_checks_in() {
+        let mut all = InProgress::default();
+        let (number, mut checkout) = begin(&mut all);
+        checkout.granted = true;
+        assert!(matches!(all.on_answer(0, checkout)[..], [Action::Run]));
+        assert!(all.take_work(number).is_some());
+        assert!(matches!(all.check_in_all(number)[..], [Action::CheckIn(0), Action::Done]));
+        all.remove(number);
+        assert!(all.len() == 0 && !all.has_runnable());
+    }
+
+    #[test]
+    fn a_refused_transaction_returns_its_work_with_the_error() {
+        let mut all = InProgress::default();
+        let (number, mut checkout) = begin(&mut all);
+        checkout.refusal = Some(Error::Syntax);
+        assert!(matches!(all.on_answer(0, checkout)[..], [Action::Done]));
+        all.remove(number);
+        assert!(matches!(all.take_refused()[..], [(Work::Block { .. }, Error::Syntax)]));
+    }
+}

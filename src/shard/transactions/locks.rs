@@ -1,0 +1,267 @@
+//! The locks of one shard: the lock table, the waiters that were granted their locks, and the locks of busy scripts.
+//!
+//! Invariant: `Gates::locks` is set whenever a command can run while the table is not idle.
+
+use hashbrown::HashMap;
+
+use super::busy::ScriptKind;
+use crate::commands::{Command, Outcome};
+use crate::keyspace::Hasher;
+use crate::observe::stats::Counters;
+use crate::resp::Args;
+use crate::session::batch::Batch;
+use crate::shard::limits::BUSY_LOCKS;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::{Env, Shard, ShardIo};
+use crate::transaction::checkout::{CheckOut, for_each_lock};
+use crate::transaction::locks::{Acquired, Claims, LockTable, Ticket};
+use crate::transaction::waiters::KeyId;
+
+/// A closure that runs on a shard when its lock is granted or refused.
+pub type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo, Outcome)>;
+
+/// A waiter for a lock on this shard.
+pub enum Waiter {
+    /// Commands that hit a lock, and the shard they came from. They run together once it is granted.
+    Commands {
+        from: usize,
+        batch: Box<Batch>,
+    },
+    CheckOut {
+        from: usize,
+        checkout: Box<CheckOut>,
+    },
+    /// A rare operation to run under the lock.
+    Job(Job),
+    /// Blocked clients wait for this key.
+    Round(KeyId),
+    /// The keys of lost slots are to be removed.
+    SlotRemoval,
+}
+
+impl Waiter {
+    fn can_be_refused(&self) -> bool {
+        match self {
+            Waiter::Commands { batch, .. } => !batch.requests.iter().any(|request| request.origin.from_primary),
+            Waiter::CheckOut { checkout, .. } => checkout.can_be_refused,
+            Waiter::Job(_) => true,
+            Waiter::Round(_) | Waiter::SlotRemoval => false,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Locks {
+    table: LockTable<Waiter>,
+    /// Waiters that were granted a lock and have not resumed yet.
+    granted: Vec<(Ticket, Waiter)>,
+    /// The waiting check-outs, by requesting shard and transaction, so that they can be cancelled.
+    check_outs: HashMap<(usize, usize), Ticket>,
+    /// The locks of scripts that have run for too long.
+    busy: HashMap<Ticket, ScriptKind>,
+    /// Jobs that need all keys of this shard, and wait outside the table for a long script. See
+    /// [`whole_node`](super::whole_node).
+    deferred: Vec<(Claims, Job)>,
+}
+
+impl Locks {
+    #[inline]
+    pub fn table(&self) -> &LockTable<Waiter> {
+        &self.table
+    }
+
+    /// Returns whether a command with only local keys is free of lock conflicts.
+    pub fn are_free(&self, command: &Command, args: &Args<'_>, hasher: &Hasher) -> bool {
+        let mut free = true;
+        for_each_lock(command, args, hasher, |key, mode| free = free && self.table.is_free(key, mode));
+        free
+    }
+
+    /// Acquires locks now or later. The waiter resumes in [`Shard::run_granted`]. Returns its ticket if it has to wait.
+    pub fn acquire(
+        &mut self,
+        gates: &mut Gates,
+        counters: &mut Counters,
+        claims: &Claims,
+        waiter: Waiter,
+    ) -> Option<Ticket> {
+        let waits = match self.table.acquire(claims, waiter) {
+            Acquired::Now(ticket, waiter) => {
+                self.granted.push((ticket, waiter));
+                None
+            }
+            Acquired::Later(ticket) => {
+                counters.lock_waits += 1;
+                Some(ticket)
+            }
+        };
+        self.update_gate(gates);
+        waits
+    }
+
+    /// Acquires locks only if they are free now. The caller updates the gate before another command can run.
+    #[inline]
+    pub fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
+        self.table.try_acquire(claims)
+    }
+
+    /// Releases a lock without serving blocked clients under it.
+    #[inline]
+    pub(super) fn release(&mut self, gates: &mut Gates, ticket: Ticket) {
+        self.table.release(ticket, &mut self.granted);
+        self.update_gate(gates);
+    }
+
+    /// Withdraws a waiting request. Returns `None` if its lock was already granted, and the waiter is about to resume.
+    pub(super) fn cancel(&mut self, ticket: Ticket) -> Option<Waiter> {
+        self.table.cancel(ticket, &mut self.granted)
+    }
+
+    #[inline]
+    pub fn update_gate(&self, gates: &mut Gates) {
+        gates.locks = !self.table.is_idle();
+    }
+
+    /// Reserves a place in the order in which lock requests arrive.
+    pub(super) fn next_arrival(&mut self) -> u64 {
+        self.table.next_arrival()
+    }
+
+    #[inline]
+    pub(super) fn has_granted(&self) -> bool {
+        !self.granted.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn take_granted(&mut self) -> Vec<(Ticket, Waiter)> {
+        std::mem::take(&mut self.granted)
+    }
+
+    // Check-outs that wait
+
+    /// Acquires the locks of a check-out from shard `from`, now or later.
+    pub(super) fn queue_check_out(
+        &mut self,
+        gates: &mut Gates,
+        counters: &mut Counters,
+        from: usize,
+        checkout: Box<CheckOut>,
+    ) {
+        // The check-out keeps its claims, because a pause may make it ask again.
+        let (claims, number) = (checkout.claims.clone(), checkout.transaction);
+        if let Some(ticket) = self.acquire(gates, counters, &claims, Waiter::CheckOut { from, checkout }) {
+            self.check_outs.insert((from, number), ticket);
+        }
+    }
+
+    /// Stops tracking a check-out. Returns its ticket if it had to wait.
+    pub(super) fn forget_check_out(&mut self, from: usize, transaction: usize) -> Option<Ticket> {
+        self.check_outs.remove(&(from, transaction))
+    }
+
+    // Jobs that wait for a long script
+
+    /// Queues a job for its locks, now or after a long script.
+    pub(super) fn queue_or_defer(
+        &mut self,
+        env: &Env,
+        gates: &mut Gates,
+        counters: &mut Counters,
+        claims: &Claims,
+        job: Job,
+    ) {
+        if claims.whole().is_some() && env.shared.long_scripts.is_any_blocking() {
+            self.deferred.push((claims.clone(), job));
+        } else {
+            self.acquire(gates, counters, claims, Waiter::Job(job));
+        }
+    }
+
+    pub(super) fn queue_deferred(&mut self, gates: &mut Gates, counters: &mut Counters) {
+        for (claims, job) in std::mem::take(&mut self.deferred) {
+            self.acquire(gates, counters, &claims, Waiter::Job(job));
+        }
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    // Locks of busy scripts
+
+    /// Marks a lock as held by a busy script, until it is released.
+    pub fn mark_busy(&mut self, ticket: Ticket, kind: ScriptKind) {
+        self.busy.insert(ticket, kind);
+    }
+
+    #[inline]
+    pub(super) fn has_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    /// Drops the busy marks of locks that have been released.
+    pub(super) fn prune_busy(&mut self) {
+        self.busy.retain(|ticket, _| self.table.contains(*ticket));
+    }
+
+    pub(super) fn busy(&self) -> HashMap<Ticket, ScriptKind> {
+        self.busy.clone()
+    }
+
+    /// Returns the waiters for a busy lock that can be refused.
+    pub(super) fn refusable_waiters(&self, busy: Ticket) -> Vec<Ticket> {
+        self.table.waiting_for(busy).filter(|(_, waiter)| waiter.can_be_refused()).map(|(ticket, _)| ticket).collect()
+    }
+
+    /// Marks as busy the waiters for a busy lock that cannot be refused. Returns the transactions among them, as pairs
+    /// of coordinating shard and number.
+    pub(super) fn propagate_busy(&mut self, io: &mut ShardIo, busy: Ticket, kind: ScriptKind) -> Vec<(usize, usize)> {
+        let mut stuck = Vec::new();
+        for (ticket, waiter) in self.table.waiting_for(busy).filter(|(_, waiter)| !waiter.can_be_refused()) {
+            if self.busy.len() < BUSY_LOCKS && self.busy.insert(ticket, kind).is_none() {
+                io.tick_again();
+                if let Waiter::CheckOut { from, checkout } = waiter {
+                    stuck.push((*from, checkout.transaction));
+                }
+            }
+        }
+        stuck
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transaction::locks::Mode;
+
+    #[test]
+    fn a_release_grants_the_next_waiter_and_the_last_one_clears_the_gate() {
+        let (mut locks, mut gates, mut counters) = (Locks::default(), Gates::default(), Counters::default());
+        let all = Claims::all(Mode::Exclusive);
+        let first = locks.try_acquire(&all).unwrap();
+        let second = locks.acquire(&mut gates, &mut counters, &all, Waiter::SlotRemoval).unwrap();
+        assert!(gates.locks && !locks.has_granted());
+        assert_eq!(counters.lock_waits, 1);
+
+        locks.release(&mut gates, first);
+        assert!(matches!(locks.take_granted()[..], [(ticket, Waiter::SlotRemoval)] if ticket == second));
+        assert!(gates.locks);
+        locks.release(&mut gates, second);
+        assert!(!gates.locks);
+    }
+
+    #[test]
+    fn a_busy_lock_refuses_jobs_until_it_is_released() {
+        let (mut locks, mut gates, mut counters) = (Locks::default(), Gates::default(), Counters::default());
+        let all = Claims::all(Mode::Exclusive);
+        let script = locks.try_acquire(&all).unwrap();
+        let job = locks.acquire(&mut gates, &mut counters, &all, Waiter::Job(Box::new(|_, _, _| ()))).unwrap();
+        locks.acquire(&mut gates, &mut counters, &all, Waiter::SlotRemoval);
+        locks.mark_busy(script, ScriptKind::Eval);
+        assert_eq!(locks.refusable_waiters(script), [job]);
+
+        locks.release(&mut gates, script);
+        locks.prune_busy();
+        assert!(!locks.has_busy());
+    }
+}

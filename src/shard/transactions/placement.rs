@@ -1,0 +1,94 @@
+//! Decides where a MULTI block runs, and which keys it locks or fetches. [`multi`](super::multi) acts on the answers.
+
+use super::locks::Locks;
+use crate::commands::Handler;
+use crate::commands::sort::uses_pattern_keys;
+use crate::keyspace::{Hasher, Keyspace};
+use crate::session::batch::Batch;
+use crate::session::client::Client;
+use crate::session::multi::{Needs, Running};
+use crate::shard::Env;
+use crate::shard::limits::COMMANDS_PER_FETCH;
+use crate::slots;
+use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
+use crate::transaction::locks::Mode;
+use crate::transaction::watch::Watched;
+
+/// Returns the single shard on which a block can run without a transaction, if there is one.
+pub(super) fn only_shard(env: &Env, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
+    let slots = &env.slots;
+    if needs > Needs::HomeShard {
+        // Keys must be locked while the block waits for other shards, but without keys there is nothing to lock.
+        let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !names_keys(env, client);
+        return locks_nothing.then_some(env.id);
+    }
+    if slots.shard_count() == 1 {
+        return Some(env.id);
+    }
+    let batch = &client.block.running.as_ref()?.batch;
+    // A batch without commands would not identify its client.
+    let home = needs == Needs::HomeShard || batch.requests.is_empty();
+    let mut only = home.then_some(env.id);
+    let mut several = false;
+    let mut meet = |slot: u16| {
+        let shard = slots.shard_of(slot);
+        several |= *only.get_or_insert(shard) != shard;
+    };
+    watched.iter().for_each(|watched| meet(watched.hash.slot));
+    for request in &batch.requests {
+        let command = env.commands.get(request.command);
+        for_each_claim(command, &batch.args(request), 0, |_, key, _| meet(slots::slot_of(key)));
+    }
+    if several { None } else { Some(only.unwrap_or(env.id)) }
+}
+
+/// Returns whether any command of the client's block names keys.
+fn names_keys(env: &Env, client: &Client) -> bool {
+    let Some(running) = &client.block.running else { return false };
+    running.batch.requests.iter().any(|request| {
+        let mut any = false;
+        for_each_claim(env.commands.get(request.command), &running.batch.args(request), 0, |_, _, _| any = true);
+        any
+    })
+}
+
+/// Returns whether a block with only local keys is free of lock conflicts. Watched keys count, because an
+/// acknowledged change may still be on its way back here.
+pub(super) fn is_block_free(env: &Env, hasher: &Hasher, locks: &Locks, client: &Client, watched: &[Watched]) -> bool {
+    let Some(running) = &client.block.running else { return true };
+    let unlocked = |watched: &Watched| locks.table().is_free(lock_key(watched.hash), Mode::Shared);
+    watched.iter().all(unlocked)
+        && running
+            .batch
+            .requests
+            .iter()
+            .all(|request| locks.are_free(env.commands.get(request.command), &running.batch.args(request), hasher))
+}
+
+/// Adds the keys of all commands of a block to `plan`.
+pub(super) fn plan_block(env: &Env, keyspace: &Keyspace, plan: &mut Plan, batch: &Batch) {
+    for request in &batch.requests {
+        let command = env.commands.get(request.command);
+        plan.command(keyspace, command, &batch.args(request), request.origin.database.into());
+    }
+}
+
+/// Plans the fetch for the next commands of a block that has locked everything, up to the first that is not a plain data
+/// command, and counts them as fetched. Returns `None` if all their keys are on this shard.
+pub(super) fn plan_fetch(env: &Env, keyspace: &Keyspace, client: &Client, running: &mut Running) -> Option<Plan> {
+    let mut plan = Plan::new(&env.slots, client.socket);
+    running.fetched = running.next;
+    for request in running.batch.requests[running.next..].iter().take(COMMANDS_PER_FETCH) {
+        let (command, args) = (env.commands.get(request.command), running.batch.args(request));
+        if !matches!(command.handler, Handler::Data(_)) || uses_pattern_keys(command.name, &args) {
+            break;
+        }
+        plan.command(keyspace, command, &args, client.session.database);
+        running.fetched += 1;
+    }
+    if !plan.involves_other_shards(env.id) {
+        return None;
+    }
+    plan.mark_locked();
+    Some(plan)
+}

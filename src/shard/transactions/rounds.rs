@@ -1,0 +1,240 @@
+//! Reserves ready keys for blocked clients: when a round begins and ends, and which lock it runs under.
+//!
+//! A lock is released here, because a key that became ready under it passes to a round first.
+//! [`ready_keys`](super::ready_keys) describes the rounds and serves their waiters.
+
+use std::collections::VecDeque;
+
+use hashbrown::{HashMap, HashSet};
+
+use super::Transactions;
+use super::locks::{Locks, Waiter};
+use crate::keyspace::{KeyHash, Keyspace, Kind};
+use crate::observe::stats::Counters;
+use crate::shard::Env;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::pipeline::admission::Gates;
+use crate::transaction::checkout::lock_key;
+use crate::transaction::locks::{Claims, Mode, Ticket};
+use crate::transaction::waiters::{KeyId, WaiterTable};
+
+/// The rounds in progress on one shard.
+#[derive(Default)]
+pub struct ReadyKeys {
+    /// The lock under which each round holds its key.
+    locks: HashMap<KeyId, Ticket>,
+    /// Number of rounds running under each lock.
+    rounds_of: HashMap<Ticket, usize>,
+    /// Rounds that can continue. A round whose waiter was served locally continues before the next begins, so that
+    /// several keys filled by one block are drained one after the other, as in Redis.
+    ready: VecDeque<KeyId>,
+    /// Ready keys that are still locked by the transaction that made them ready.
+    unclaimed: Names,
+    /// Keys that became ready during a client pause.
+    parked: Names,
+}
+
+/// A set of keys, in the order in which they became ready.
+#[derive(Default)]
+struct Names {
+    list: Vec<KeyId>,
+    known: HashSet<KeyId>,
+}
+
+impl Names {
+    fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    fn add(&mut self, name: KeyId) {
+        if self.known.insert(name) {
+            self.list.push(name);
+        }
+    }
+
+    /// Removes and returns all keys.
+    fn take(&mut self) -> Vec<KeyId> {
+        std::mem::take(self).list
+    }
+}
+
+impl ReadyKeys {
+    /// Returns whether no locked key is reserved for a waiter.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.rounds_of.is_empty() && self.unclaimed.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_runnable(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the next round that can continue.
+    pub(super) fn next_round(&mut self) -> Option<KeyId> {
+        self.ready.pop_front()
+    }
+
+    /// Lets a round continue before all others.
+    pub(super) fn continue_first(&mut self, name: KeyId) {
+        self.ready.push_front(name);
+    }
+
+    /// Lets a round continue after all others.
+    pub(super) fn continue_last(&mut self, name: KeyId) {
+        self.ready.push_back(name);
+    }
+}
+
+fn claims(name: KeyId) -> Claims {
+    Claims::one(lock_key(name.key_hash()), Mode::Exclusive)
+}
+
+/// The borrows needed to check whether a key is ready and to lock it for a round.
+pub struct Rounds<'a> {
+    env: &'a Env,
+    keyspace: &'a Keyspace,
+    pauses: &'a Pauses,
+    gates: &'a mut Gates,
+    counters: &'a mut Counters,
+    locks: &'a mut Locks,
+    waiters: &'a mut WaiterTable,
+    ready_keys: &'a mut ReadyKeys,
+}
+
+impl<'a> Rounds<'a> {
+    #[inline]
+    pub fn new(
+        transactions: &'a mut Transactions,
+        env: &'a Env,
+        keyspace: &'a Keyspace,
+        pauses: &'a Pauses,
+        gates: &'a mut Gates,
+        counters: &'a mut Counters,
+    ) -> Rounds<'a> {
+        let Transactions { locks, waiters, ready_keys, .. } = transactions;
+        Rounds { env, keyspace, pauses, gates, counters, locks, waiters, ready_keys }
+    }
+
+    /// Reserves a changed key for its waiters, if the change made it ready.
+    pub fn key_changed(&mut self, db: usize, hash: KeyHash) {
+        let name = KeyId::new(db, hash);
+        if !self.is_ready(name) {
+            return;
+        }
+        if self.pauses.is_paused() {
+            return self.ready_keys.parked.add(name);
+        }
+        match self.locks.try_acquire(&claims(name)) {
+            Some(ticket) => self.begin_round(name, ticket),
+            // The writer still holds the lock, and passes it on.
+            None if self.locks.table().is_exclusive(lock_key(name.key_hash())) => self.ready_keys.unclaimed.add(name),
+            // The key expired under shared locks, which are not passed on.
+            None => self.queue_round(name),
+        }
+        self.locks.update_gate(self.gates);
+    }
+
+    /// Queues for a key's lock, to check then whether the key is ready.
+    fn queue_round(&mut self, name: KeyId) {
+        self.locks.acquire(self.gates, self.counters, &claims(name), Waiter::Round(name));
+    }
+
+    /// Rechecks every awaited key of a database whose contents were replaced.
+    pub fn database_changed(&mut self, db: usize) {
+        for name in self.waiters.in_database(db) {
+            self.key_changed(name.db, name.key_hash());
+        }
+    }
+
+    /// Releases a lock, unless blocked clients must be served under it first.
+    #[inline]
+    pub fn release_lock(&mut self, ticket: Ticket) {
+        if self.ready_keys.is_idle() || !self.claim_ready(ticket) {
+            self.locks.release(self.gates, ticket);
+        }
+    }
+
+    /// Returns the type of an awaited key's value.
+    fn kind_of(&self, name: KeyId) -> Option<Kind> {
+        self.keyspace.peek(name.db, name.key_hash(), self.waiters.key(name)?, self.env.now_ms).map(|(kind, _)| kind)
+    }
+
+    fn is_ready(&self, name: KeyId) -> bool {
+        let kind = self.kind_of(name);
+        self.waiters.is_wanted(name, kind)
+    }
+
+    fn begin_round(&mut self, name: KeyId, ticket: Ticket) {
+        if self.waiters.begin_round(name) {
+            self.ready_keys.locks.insert(name, ticket);
+            *self.ready_keys.rounds_of.entry(ticket).or_default() += 1;
+            self.ready_keys.ready.push_back(name);
+        }
+    }
+
+    /// Starts rounds for the ready keys that a lock covers, before it is released. Returns whether there are any, in
+    /// which case the lock must be kept.
+    fn claim_ready(&mut self, ticket: Ticket) -> bool {
+        for name in self.ready_keys.unclaimed.take() {
+            if !self.locks.table().covers(ticket, lock_key(name.key_hash())) {
+                self.ready_keys.unclaimed.add(name);
+            } else {
+                self.offer_round(name, ticket);
+            }
+        }
+        self.ready_keys.rounds_of.contains_key(&ticket)
+    }
+
+    /// Begins a round for a locked key if it is ready. During a pause, parks the key instead.
+    fn offer_round(&mut self, name: KeyId, ticket: Ticket) {
+        if !self.is_ready(name) {
+            return;
+        }
+        if self.pauses.is_paused() {
+            self.ready_keys.parked.add(name);
+        } else {
+            self.begin_round(name, ticket);
+        }
+    }
+
+    /// Queues the keys that became ready during a pause for their locks.
+    pub fn unpark(&mut self) {
+        for name in self.ready_keys.parked.take() {
+            self.queue_round(name);
+        }
+    }
+
+    /// Begins a round for a key whose lock was granted, or releases the lock if there is nothing to serve.
+    pub(super) fn on_lock_granted(&mut self, name: KeyId, ticket: Ticket) {
+        self.offer_round(name, ticket);
+        if !self.ready_keys.rounds_of.contains_key(&ticket) {
+            self.release_lock(ticket);
+        }
+    }
+
+    /// Resumes a round after a postponed turn, whose transaction still holds the key's lock.
+    pub(super) fn resume(&mut self, name: KeyId) {
+        self.waiters.abort_round(name);
+        self.key_changed(name.db, name.key_hash());
+    }
+
+    /// Interrupts a round until the pause ends.
+    pub(super) fn park(&mut self, name: KeyId) {
+        self.ready_keys.parked.add(name);
+        self.waiters.abort_round(name);
+    }
+
+    /// Ends a round, and releases its lock unless other rounds run under it. Returns whether the round held a lock.
+    pub(super) fn end(&mut self, name: KeyId) -> bool {
+        let Some(ticket) = self.ready_keys.locks.remove(&name) else { return false };
+        if let Some(rounds) = self.ready_keys.rounds_of.get_mut(&ticket) {
+            *rounds -= 1;
+            if *rounds == 0 {
+                self.ready_keys.rounds_of.remove(&ticket);
+                self.release_lock(ticket);
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,146 @@
+//! The queue for the whole-node lock, and the deferral of requests for all keys while a long script holds locks.
+//!
+//! A shard's requests for the whole-node lock start one at a time, because thousands of them in every shard's lock queue
+//! would stall all other clients.
+//!
+//! No command overtakes a waiting request that it conflicts with. A DBSIZE, a SCAN or a snapshot that queued for a long
+//! script's locks would therefore stall every client. It is *deferred* instead: it waits outside the lock table, where it
+//! conflicts with nothing. Requests for the whole node wait here, and jobs for a whole shard in
+//! [`Locks`](super::locks::Locks).
+//!
+//! Invariants
+//! - A request is deferred only until the next long script ends or becomes busy, so a series of scripts cannot starve
+//!   it.
+//! - The primary's stream is never deferred, because reads on the replica depend on its place in the queues.
+
+use std::collections::VecDeque;
+
+use super::in_progress::Work;
+use crate::commands::Error;
+use crate::commands::traits::CombinedFlags;
+use crate::runtime::SocketId;
+use crate::runtime::task::Sender;
+use crate::shard::replication::Replication;
+use crate::shard::{Env, Shard, ShardIo};
+use crate::transaction::checkout::{Parts, Plan};
+use crate::transaction::locks::Mode;
+
+/// This shard's requests for the whole-node lock.
+#[derive(Default)]
+pub struct WholeNodeQueue {
+    current: Option<usize>,
+    /// The requests that have not begun their transactions.
+    waiting: VecDeque<(Parts, Work)>,
+    /// Whether the waiting requests have already waited for one long script.
+    is_overdue: bool,
+}
+
+impl WholeNodeQueue {
+    /// Returns this shard's transaction that holds, or is acquiring, the whole-node lock.
+    pub fn current(&self) -> Option<usize> {
+        self.current
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(super) fn push(&mut self, parts: Parts, work: Work) {
+        self.waiting.push_back((parts, work));
+    }
+
+    /// Notes the end of a transaction. Returns whether it was the current one.
+    pub(super) fn on_done(&mut self, number: usize) -> bool {
+        self.current.take_if(|current| *current == number).is_some()
+    }
+
+    /// Lets the waiting requests begin even while a long script runs.
+    pub(super) fn stop_deferring(&mut self) {
+        self.is_overdue = true;
+    }
+
+    /// Returns whether there is a waiting request that may begin now.
+    #[inline]
+    pub(super) fn can_begin_next(&self, env: &Env, replication: &Replication) -> bool {
+        let Some((_, next)) = self.waiting.front() else { return false };
+        self.current.is_none() && (self.is_overdue || !is_deferred(env, replication, next))
+    }
+
+    /// Returns whether a new request may begin without queueing.
+    fn admits(&mut self, env: &Env, replication: &Replication, work: &Work) -> bool {
+        if self.current.is_some() || self.has_waiting() {
+            return false;
+        }
+        self.is_overdue = false;
+        !is_deferred(env, replication, work)
+    }
+
+    /// Removes the waiting requests that can be refused, and passes their work to `refuse`.
+    pub(super) fn refuse_waiting(&mut self, replication: &Replication, mut refuse: impl FnMut(Work)) {
+        for (parts, work) in std::mem::take(&mut self.waiting) {
+            if work.can_be_refused(replication) {
+                refuse(work);
+            } else {
+                self.push(parts, work);
+            }
+        }
+    }
+}
+
+fn is_deferred(env: &Env, replication: &Replication, work: &Work) -> bool {
+    env.shared.long_scripts.is_any_blocking() && work.can_be_refused(replication)
+}
+
+impl Shard {
+    /// Locks all keys on all shards for a task, which receives the number of the transaction to end.
+    pub(in crate::shard) fn lock_all(
+        &mut self,
+        io: &mut ShardIo,
+        author: SocketId,
+        mode: Mode,
+        traits: CombinedFlags,
+        sender: Sender<Result<usize, Error>>,
+    ) {
+        let mut plan = Plan::new(&self.env.slots, author);
+        plan.all(mode);
+        self.begin_whole_node(io, plan, Work::Task { socket: author, sender, traits });
+    }
+
+    /// Begins a whole-node transaction, or queues it after this shard's earlier ones. Returns its number if it has
+    /// begun.
+    pub(in crate::shard) fn begin_whole_node(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
+        if !self.transactions.whole_node.admits(&self.env, &self.replication, &work) {
+            self.transactions.whole_node.push(plan.into_parts(), work);
+            return None;
+        }
+        self.transactions.whole_node.current = Some(self.begin_transaction(io, plan, work));
+        self.transactions.whole_node.current
+    }
+
+    /// Begins the next queued whole-node transaction, if none is in progress. A script that may not need the lock is
+    /// left to [`Shard::retry_next_script`].
+    pub(super) fn begin_next_whole_node(&mut self, io: &mut ShardIo) {
+        while self.transactions.whole_node.can_begin_next(&self.env, &self.replication)
+            && let Some((parts, work)) = self.transactions.whole_node.waiting.pop_front()
+        {
+            if matches!(&work, Work::Script(job) if job.may_retry()) {
+                self.transactions.whole_node.waiting.push_front((parts, work));
+                return io.tick_again();
+            }
+            self.transactions.whole_node.current = self.begin_queued(io, parts, work);
+        }
+    }
+
+    /// Lets the script at the head of the queue try without the whole-node lock, since only the previous whole-node
+    /// lock may have been in its way. Otherwise one such lock would force every later script with undeclared keys to
+    /// take it too, for as long as they keep coming.
+    #[cold]
+    pub(super) fn retry_next_script(&mut self, io: &mut ShardIo) {
+        match self.transactions.whole_node.waiting.pop_front() {
+            Some((_, Work::Script(job))) if job.may_retry() => self.retry_script(io, job),
+            Some(other) => self.transactions.whole_node.waiting.push_front(other),
+            None => {}
+        }
+        self.begin_next_whole_node(io);
+    }
+}
