@@ -193,9 +193,9 @@ pub fn decode(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
         (_, Reply::Error(text)) if text == b"ERR no such key" => Out::NoSuchKey,
         (Cmd::Keys, Reply::Array(items)) => decode_keys(items).unwrap_or_else(|| Out::Other(format!("{reply:?}"))),
         (Cmd::Exec(cmds), Reply::Array(items)) if cmds.len() == items.len() => {
-            Out::List(cmds.iter().zip(items).map(|(cmd, item)| heard(cmd, item, values)).collect())
+            Out::List(cmds.iter().zip(items).map(|(cmd, item)| decode(cmd, item, values)).collect())
         }
-        (Cmd::MGet(_), Reply::Array(items)) => Out::List(items.iter().map(|item| heard(cmd, item, values)).collect()),
+        (Cmd::MGet(_), Reply::Array(items)) => Out::List(items.iter().map(|item| decode(cmd, item, values)).collect()),
         _ => Out::Other(format!("{reply:?}")),
     }
 }
@@ -235,7 +235,7 @@ impl Cmd {
         match self {
             Cmd::SwapDb | Cmd::FlushAll | Cmd::Snapshot => ALL,
             Cmd::FlushDb | Cmd::DbSize | Cmd::Keys => whole(database),
-            Cmd::Exec(cmds) => cmds.iter().fold(0, |a, cmd| a | cmd.looks_at(database)),
+            Cmd::Exec(cmds) => cmds.iter().fold(0, |a, cmd| a | cmd.depends_on(database)),
             _ => self.slots(database),
         }
     }
@@ -256,7 +256,7 @@ impl Cmd {
             Cmd::Get(_) | Cmd::MGet(_) | Cmd::Exists(_) | Cmd::DbSize | Cmd::Keys | Cmd::Watch(_) | Cmd::Snapshot => {
                 true
             }
-            Cmd::Exec(cmds) => cmds.iter().all(Cmd::only_looks),
+            Cmd::Exec(cmds) => cmds.iter().all(Cmd::is_read_only),
             _ => false,
         }
     }
