@@ -175,6 +175,17 @@ fn changes_outlast_the_included_files_that_set_the_same_directives() {
 }
 
 #[test]
+fn a_rewrite_warns_when_an_included_file_has_become_unreadable() {
+    let installation = Installation::new("include local.conf\n");
+    installation.write("local.conf", "hz 20\n");
+    let server = installation.launch(&[]).start();
+    fs::remove_file(installation.path("local.conf")).unwrap();
+    server.conn().ok("CONFIG REWRITE");
+    assert!(installation.text().contains("hz 20"), "{}", installation.text());
+    wait_until("the warning is logged", || server.log().contains("cannot read the included files"));
+}
+
+#[test]
 fn a_rewrite_removes_the_temporary_files_of_killed_rewrites() {
     let installation = Installation::new("");
     let an_hour_ago = SystemTime::now() - Duration::from_secs(3600);
