@@ -51,7 +51,7 @@ unsafe extern "C-unwind" fn body(l: State) -> c_int {
     let context = unsafe { current() };
     let kind = context.settings.kind;
     // SAFETY: the argument is the `Input` given to `run`, which is valid until the first suspension.
-    let Input { args, keys } = unsafe { *lua_touserdata(l, 1).cast::<Input<'_>>() };
+    let &Input { args, keys } = unsafe { &*lua_touserdata(l, 1).cast::<Input<'_>>() };
     // SAFETY: `args` is not used after the suspension. The call finds the function below its zero or two lists.
     unsafe {
         lua_rawgeti_(l, LUA_REGISTRYINDEX, context.settings.function);
