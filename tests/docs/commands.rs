@@ -61,18 +61,12 @@ fn cell(commands: &Commands<'_>) -> String {
 pub fn markdown() -> String {
     let own: Vec<(&str, String)> = compatibility().map(|(group, name, _)| (group.name(), name)).collect();
     let is_own = |name: &str| own.iter().any(|(_, own)| own == name);
-    let mut text = "| group | there | not there |\n|---|---|---|\n".to_owned();
-    let mut absent_groups = Vec::new();
+    let mut text = "| group | supported | missing |\n|---|---|---|\n".to_owned();
     for (group, title) in GROUPS {
-        let there = grouped(own.iter().filter(|(of, _)| *of == group).map(|(_, name)| name.as_str()));
-        if there.is_empty() {
-            absent_groups.push(title);
-            continue;
-        }
-        let all = reference().into_iter().filter(|(of, name)| *of == group && !is_own(name)).map(|(_, name)| name);
-        text.push_str(&format!("| {title} | {} | {} |\n", cell(&there), cell(&grouped(all))));
+        let supported = grouped(own.iter().filter(|(of, _)| *of == group).map(|(_, name)| name.as_str()));
+        let missing = reference().into_iter().filter(|(of, name)| *of == group && !is_own(name)).map(|(_, name)| name);
+        text.push_str(&format!("| {title} | {} | {} |\n", cell(&supported), cell(&grouped(missing))));
     }
-    text.push_str(&format!("\nNot there with any command: {}.\n", absent_groups.join(", ").to_lowercase()));
     text
 }
 

@@ -1,5 +1,7 @@
 //! Generates the tables of limits from the constants in the code.
 
+use std::fmt::Display;
+
 use basalt::acl::limits as acl;
 use basalt::config::table;
 use basalt::control::replication::replica::{apply, load};
@@ -27,298 +29,299 @@ fn directive(name: &str) -> String {
     format!("`{name}`, default {}", directive.default)
 }
 
-fn table(rows: &[(&str, String, String)]) -> String {
-    let mut text = "| what | limit | when it is reached |\n|---|---|---|\n".to_owned();
-    for (what, limit, effect) in rows {
-        text.push_str(&format!("| {what} | {limit} | {effect} |\n"));
+/// A table of limits in Markdown.
+struct Table(String);
+
+impl Table {
+    fn new() -> Table {
+        Table("| what | limit | when it is reached |\n|---|---|---|\n".to_owned())
     }
-    text
+
+    fn row(mut self, what: &str, limit: impl Display, effect: impl Display) -> Table {
+        self.0.push_str(&format!("| {what} | {limit} | {effect} |\n"));
+        self
+    }
 }
 
-/// Returns the table of limits that a node's users can reach.
+/// Returns the limits that a node's users can reach, as one section per topic.
 pub fn of_a_node() -> String {
-    let effect = str::to_owned;
-    table(&[
-        (
+    let sections = [
+        ("Connections", connections()),
+        ("Requests", requests()),
+        ("Clients", clients()),
+        ("Commands and scripts", commands_and_scripts()),
+        ("Replication and persistence", replication_and_persistence()),
+        ("The cluster bus", cluster_bus()),
+        ("Users and logs", users_and_logs()),
+    ];
+    sections.map(|(title, table)| format!("## {title}\n\n{}", table.0)).join("\n")
+}
+
+fn connections() -> Table {
+    Table::new()
+        .row(
             "connections",
             directive("maxclients"),
-            effect(
-                "A further one is answered `ERR max number of clients reached` and closed. At start the limit of open files is raised to fit, as far as the system allows; the log says if that is not far enough.",
-            ),
-        ),
-        (
-            "messages from other nodes of a cluster that wait for the cores",
-            bytes(shard::UNDELIVERED_BUS_BYTES),
-            effect("Further ones are dropped until half is delivered; the log says how many."),
-        ),
-        (
-            "links of the cluster bus",
-            basalt::control::cluster::MAX_BUS_LINKS.to_string(),
-            effect("Further incoming ones are closed."),
-        ),
-        (
-            "what waits to be sent on one of them",
-            effect("`cluster-link-sendbuf-limit`, or 1 GiB"),
-            effect("The link is closed and made anew; published messages on it are lost."),
-        ),
-        (
-            "time for a TLS handshake",
-            format!("{} s", shard::HANDSHAKE_TIMEOUT_MS / 1000),
-            effect("The connection is closed. Until then it counts for `maxclients`."),
-        ),
-        (
-            "TLS handshakes in one tick of a core",
-            format!("{} µs", runtime::HANDSHAKE_TIME_A_TICK.as_micros()),
-            effect("Further ones wait until the connected clients have been served."),
-        ),
-        (
+            "A further connection gets `ERR max number of clients reached` and is closed. At the start the node raises \
+             its limit of open files to fit, and logs a warning if the system allows too few.",
+        )
+        .row(
             "file descriptors of the process",
-            effect("`ulimit -n`"),
+            "`ulimit -n`",
             format!(
-                "Accepting pauses for {} ms and tries again; connections wait in the backlog (`tcp-backlog`).",
+                "Accepting pauses for {} ms and is then retried. Connections wait in the backlog (`tcp-backlog`).",
                 runtime::ACCEPT_PAUSE_MS
             ),
-        ),
-        (
-            "memory",
-            directive("maxmemory"),
-            format!(
-                "Keys are evicted by `maxmemory-policy`, some {} of a core for one command, and more beside the commands; those that need memory wait for that when it is 1 MiB above the limit. When no core has a key left that may go, commands that need memory answer `OOM command not allowed when used memory > 'maxmemory'.`",
-                shard::EVICTIONS_A_COMMAND
-            ),
-        ),
-        (
+        )
+        .row(
+            "time for a TLS handshake",
+            format!("{} s", shard::HANDSHAKE_TIMEOUT_MS / 1000),
+            "The connection is closed. Until then it counts towards `maxclients`.",
+        )
+        .row(
+            "time for TLS handshakes in one tick of a shard",
+            format!("{} µs", runtime::HANDSHAKE_TIME_A_TICK.as_micros()),
+            "Further handshakes wait until the connected clients have been served.",
+        )
+}
+
+fn requests() -> Table {
+    Table::new()
+        .row(
             "an argument, and so a key or a value",
             directive("proto-max-bulk-len"),
-            effect(
-                "`ERR Protocol error: invalid bulk length`, and the connection is closed. `APPEND` and `SETRANGE` beyond it answer `ERR string exceeds maximum allowed size (proto-max-bulk-len)`. More than 4 GiB less 1 KiB is never taken.",
-            ),
-        ),
-        (
+            "`ERR Protocol error: invalid bulk length`, and the connection is closed. `APPEND` and `SETRANGE` answer \
+             `ERR string exceeds maximum allowed size (proto-max-bulk-len)`. The ceiling is 4 GiB minus 1 KiB, \
+             whatever the directive says.",
+        )
+        .row(
             "arguments of a command",
-            parser::MAX_MULTIBULK.to_string(),
-            effect("`ERR Protocol error: invalid multibulk length`, and the connection is closed."),
-        ),
-        (
+            parser::MAX_MULTIBULK,
+            "`ERR Protocol error: invalid multibulk length`, and the connection is closed.",
+        )
+        .row(
             "an inline command",
             directive("proto-inline-max-size"),
-            effect("`ERR Protocol error: too big inline request`, and the connection is closed."),
-        ),
-        (
-            "before `AUTH`: arguments, and bytes of one",
+            "`ERR Protocol error: too big inline request`, and the connection is closed.",
+        )
+        .row(
+            "before `AUTH`: arguments of a command; size of an argument",
             format!(
-                "{}, {}",
+                "{}; {}",
                 parser::UNAUTHENTICATED_MAX_MULTIBULK,
                 bytes(parser::UNAUTHENTICATED_MAX_BULK_BYTES as usize)
             ),
-            effect(
-                "`ERR Protocol error: unauthenticated multibulk length` or `... bulk length`, and the connection is closed.",
-            ),
-        ),
-        (
-            "before `AUTH`: replies that are not read",
-            bytes(shard::UNAUTHENTICATED_OUTPUT_BYTES),
-            effect("The connection is closed; a line in the log."),
-        ),
-        (
-            "users, rules of one, and the ACL file",
-            format!("{}, {}, {}", acl::MAX_USERS, acl::MAX_RULES, bytes(acl::MAX_FILE_BYTES as usize)),
-            effect("An error, and nothing changes."),
-        ),
-        ("a name in `ACL LOG`", bytes(acl::LOGGED_NAME_BYTES), effect("It is cut.")),
-        (
-            "input that is not a whole command yet",
-            directive("client-query-buffer-limit"),
-            effect("The connection is closed; a line in the log."),
-        ),
-        (
+            "`ERR Protocol error: unauthenticated multibulk length` or `... bulk length`, and the connection is closed.",
+        )
+}
+
+fn clients() -> Table {
+    const CLOSED: &str = "The node closes the connection and logs it.";
+    Table::new()
+        .row("input that is not a complete command yet", directive("client-query-buffer-limit"), CLOSED)
+        .row(
             "input of a client that has to wait",
             bytes(shard::STALLED_INPUT_BYTES),
-            effect("Its socket is not read until it can go on: TCP holds the sender back."),
-        ),
-        (
-            "replies that a client does not read",
-            directive("client-output-buffer-limit"),
-            effect("Beyond the limit of class `normal` the connection is closed; a line in the log."),
-        ),
-        (
-            "the same, where that limit is off or higher",
+            "Its socket is not read until it can resume, so TCP holds the sender back.",
+        )
+        .row("unread replies", directive("client-output-buffer-limit"), CLOSED)
+        .row(
+            "unread replies, if that limit is off or higher",
             bytes(shard::OUTPUT_PAUSE_BYTES),
-            effect("The client's further commands wait until it has read half."),
-        ),
-        (
-            "invalidations of client-side caching on their way to a shard",
-            format!("{} per tick, {} in all", bytes(tracking::MESSAGE_BYTES), bytes(tracking::INBOX_BYTES)),
-            effect("Each of the clients gets one invalidation of all keys instead."),
-        ),
-        (
-            "stream that a replica has not taken",
-            effect("`client-output-buffer-limit`, class `replica`, but not below `repl-backlog-size`"),
-            effect(
-                "The replica is disconnected, and comes back by the backlog or a full synchronisation; a line in the log.",
-            ),
-        ),
-        (
-            "writes of all cores that the replication executor has not taken",
-            bytes(log::BEHIND_BYTES),
-            effect("Clients that write wait until half of it is taken."),
-        ),
-        (
-            "writes that the append-only file has not taken",
-            bytes(aof_writer::MOST_WAITING_BYTES as usize),
-            effect(
-                "Clients that write wait, and also while a write or a sync takes more than two seconds; a line in the log.",
-            ),
-        ),
-        (
-            "records of a snapshot that writers of one core are ahead with",
-            bytes(BACKLOG_BYTES),
-            effect(
-                "Clients that write wait, as long as the replicas take something now and then. Beyond their output buffer limit the snapshot is given up, and asked for again.",
-            ),
-        ),
-        (
-            "a string of the primary, or a `MULTI` block in its stream",
-            bytes(shard::MAX_STRING_BYTES as usize),
-            effect(
-                "The link ends, and in a minute everything is taken anew; a line in the log. `proto-max-bulk-len` and `client-query-buffer-limit` do not count here.",
-            ),
-        ),
-        (
-            "commands of a primary's stream that cores have not executed",
-            format!("{}, {}", apply::IN_FLIGHT_UNITS, bytes(apply::IN_FLIGHT_BYTES)),
-            effect("Its socket is not read until half are executed."),
-        ),
-        (
-            "a snapshot's bytes that cores have not loaded",
-            bytes(load::IN_FLIGHT_BYTES),
-            effect("Its socket or file is not read until they have."),
-        ),
-        (
-            "keys with an expiry that clients of a writable replica have written, for each core",
-            shard::OWN_EXPIRIES.to_string(),
-            effect(
-                "Further ones do not go by themselves when their time has passed, but when a client writes to them.",
-            ),
-        ),
-        (
-            "time that a script runs in one go",
-            format!("{} ms", shard::SCRIPT_SLICE.as_millis()),
-            effect("It locks its keys, and the core serves others before it goes on."),
-        ),
-        (
-            "keys of one script; its fetches from other cores; messages and events that it holds back",
-            format!("{}; {}; {}", shard::SCRIPT_KEYS, shard::SCRIPT_FETCHES, bytes(shard::SCRIPT_UNTOLD_BYTES)),
-            effect("It runs under the whole-node lock."),
-        ),
-        (
-            "commands of one connection in one turn",
-            shard::COMMANDS_A_TURN.to_string(),
-            effect("The others of its core have their turn before it goes on."),
-        ),
-        (
-            "command time of all heavy clients in one tick: beside light ones; alone",
-            format!("{} µs; {} µs", shard::SLICE_NS / 1000, shard::LONG_SLICE_NS / 1000),
-            effect(
-                "The same, when the command that passes it is done. On a saturated core they get a fifth to a half of the time.",
-            ),
-        ),
-        (
-            "replies to commands of one connection in one turn",
-            bytes(shard::OUTPUT_A_TURN_BYTES),
-            effect("The same, when the command that passes it is done."),
-        ),
-        (
-            "replies of one connection that other cores owe, and bytes of the commands that they answer",
-            format!("{}, {}", shard::MAX_PENDING_REPLIES, bytes(shard::MAX_IN_FLIGHT_BYTES)),
-            effect("Its further commands wait until half of them have come."),
-        ),
-        (
-            "batches waiting for one core to take them",
-            shard::OUTBOX_BATCHES.to_string(),
-            effect("Clients that have commands for that core wait until half of them have gone."),
-        ),
-        ("slow log", directive("slowlog-max-len"), effect("The oldest entries go.")),
-        (
-            "logs of large requests and replies",
+            "The client's further commands wait until it has read half.",
+        )
+        .row("unread replies before `AUTH`", bytes(shard::UNAUTHENTICATED_OUTPUT_BYTES), CLOSED)
+        .row(
+            "replies that one connection awaits from other shards; size of their requests",
+            format!("{}; {}", shard::MAX_PENDING_REPLIES, bytes(shard::MAX_IN_FLIGHT_BYTES)),
+            "Its further commands wait until half of the replies have arrived.",
+        )
+        .row(
+            "invalidations of client-side caching in transit to a shard",
+            format!("{} per tick, {} in total", bytes(tracking::MESSAGE_BYTES), bytes(tracking::INBOX_BYTES)),
+            "Each affected client gets one invalidation of all keys instead.",
+        )
+}
+
+fn commands_and_scripts() -> Table {
+    Table::new()
+        .row(
+            "memory",
+            directive("maxmemory"),
             format!(
-                "{}; {}",
-                directive("commandlog-large-request-max-len"),
-                directive("commandlog-large-reply-max-len")
+                "A shard [evicts keys](memory.md#set-a-limit): about {} per command, and more between commands.",
+                shard::EVICTIONS_A_COMMAND
             ),
-            effect("The oldest entries go."),
-        ),
-        (
-            "keys that `HOTKEYS` counts on one core for one metric, and what it keeps of a name",
-            format!("{}, {}", hotkeys::MAX_KEYS, bytes(hotkeys::MAX_KEY_BYTES)),
-            effect("The lighter half is dropped. A longer name is shown shortened."),
-        ),
-    ])
+        )
+        .row(
+            "commands of one connection in one turn",
+            shard::COMMANDS_A_TURN,
+            "The shard serves its other clients before this one resumes.",
+        )
+        .row(
+            "replies to one connection in one turn",
+            bytes(shard::OUTPUT_A_TURN_BYTES),
+            "The current command finishes, and the shard then serves its other clients.",
+        )
+        .row(
+            "command time of all heavy clients in one tick: with light clients; without",
+            format!("{} µs; {} µs", shard::SLICE_NS / 1000, shard::LONG_SLICE_NS / 1000),
+            "The current command finishes, and the shard then serves its other clients. On a saturated shard, heavy \
+             clients get a fifth to a half of the time.",
+        )
+        .row(
+            "batches of commands that wait to be sent to one shard",
+            shard::OUTBOX_BATCHES,
+            "Clients with commands for that shard wait until half of the batches are sent.",
+        )
+        .row(
+            "time that a script runs without a break",
+            format!("{} ms", shard::SCRIPT_SLICE.as_millis()),
+            "The script locks its keys, and the shard serves other clients before it resumes.",
+        )
+        .row(
+            "keys of one script; its fetches from other shards; messages and events that it holds back",
+            format!("{}; {}; {}", shard::SCRIPT_KEYS, shard::SCRIPT_FETCHES, bytes(shard::SCRIPT_UNTOLD_BYTES)),
+            "The script locks the whole node.",
+        )
+}
+
+fn replication_and_persistence() -> Table {
+    Table::new()
+        .row(
+            "stream that a replica has not received",
+            "`client-output-buffer-limit`, class `replica`, but at least `repl-backlog-size`",
+            "The node disconnects the replica and logs it. The replica returns through the backlog or a full \
+             synchronisation.",
+        )
+        .row(
+            "writes of all shards that the control executor has not merged",
+            bytes(log::BEHIND_BYTES),
+            "Clients that write wait until half is merged.",
+        )
+        .row(
+            "writes that are not in the append-only file yet",
+            bytes(aof_writer::MOST_WAITING_BYTES as usize),
+            "Clients that write wait, and the node logs it. They also wait while a write or a sync takes more than two \
+             seconds.",
+        )
+        .row(
+            "unsent snapshot records that one shard made early because their keys were about to change",
+            bytes(BACKLOG_BYTES),
+            "Clients that write wait, as long as the replicas make progress. Beyond the replicas' output buffer limit \
+             the snapshot is abandoned and requested again.",
+        )
+        .row(
+            "a string or a `MULTI` block from the primary",
+            bytes(shard::MAX_STRING_BYTES as usize),
+            "The replica closes the link, logs it, and starts a full synchronisation after a minute. \
+             `proto-max-bulk-len` and `client-query-buffer-limit` do not apply here.",
+        )
+        .row(
+            "commands from the primary that shards have not executed; their size",
+            format!("{}; {}", apply::IN_FLIGHT_UNITS, bytes(apply::IN_FLIGHT_BYTES)),
+            "The link is not read until half are executed.",
+        )
+        .row(
+            "snapshot data that shards have not loaded",
+            bytes(load::IN_FLIGHT_BYTES),
+            "The socket or file is not read until they catch up.",
+        )
+        .row(
+            "keys with an expiry that clients wrote to a writable replica, per shard",
+            shard::OWN_EXPIRIES,
+            "Further keys are not removed when they expire, but only when a client writes to them.",
+        )
+}
+
+fn cluster_bus() -> Table {
+    Table::new()
+        .row("links", basalt::control::cluster::MAX_BUS_LINKS, "Further incoming links are closed.")
+        .row(
+            "unsent data on one link",
+            "`cluster-link-sendbuf-limit`, or 1 GiB",
+            "The link is closed and reopened. Published messages on it are lost.",
+        )
+        .row(
+            "messages from other nodes that wait for the shards",
+            bytes(shard::UNDELIVERED_BUS_BYTES),
+            "Further messages are dropped until half is delivered. The log says how many.",
+        )
+}
+
+fn users_and_logs() -> Table {
+    const DROPPED: &str = "The oldest entries are dropped.";
+    Table::new()
+        .row(
+            "users; rules of one user; size of the ACL file",
+            format!("{}; {}; {}", acl::MAX_USERS, acl::MAX_RULES, bytes(acl::MAX_FILE_BYTES as usize)),
+            "The command fails and changes nothing.",
+        )
+        .row("a name in `ACL LOG`", bytes(acl::LOGGED_NAME_BYTES), "The name is truncated.")
+        .row("slow log", directive("slowlog-max-len"), DROPPED)
+        .row("log of large requests", directive("commandlog-large-request-max-len"), DROPPED)
+        .row("log of large replies", directive("commandlog-large-reply-max-len"), DROPPED)
+        .row("keys that `HOTKEYS` counts, per shard and metric", hotkeys::MAX_KEYS, "The colder half is dropped.")
+        .row("a key name in `HOTKEYS`", bytes(hotkeys::MAX_KEY_BYTES), "The name is truncated.")
 }
 
 /// Returns the table of resources that the runtime reserves per executor.
 pub fn of_the_runtime() -> String {
-    let effect = str::to_owned;
-    table(&[
-        (
+    const NO_SLEEP: &str = "The next tick follows without a sleep.";
+    let table = Table::new()
+        .row(
             "submission queue entries",
-            runtime::RING_ENTRIES.to_string(),
-            effect(
-                "The tick submits what there is with an `io_uring_enter` of its own and goes on. Counted in `ring_enters`.",
-            ),
-        ),
-        (
+            runtime::RING_ENTRIES,
+            "The tick submits them with an extra `io_uring_enter`, which counts in `ring_enters`, and continues.",
+        )
+        .row(
             "completion queue entries",
-            runtime::COMPLETION_ENTRIES.to_string(),
-            effect("The kernel keeps what overflows in a list, and hands it over later, at a cost; nothing is lost."),
-        ),
-        (
+            runtime::COMPLETION_ENTRIES,
+            "The kernel keeps the overflow in a list and delivers it later. That is slower, but loses nothing.",
+        )
+        .row(
             "receive buffers",
             format!("{} of {}", runtime::RECEIVE_BUFFERS, bytes(runtime::RECEIVE_BUFFER_BYTES)),
             format!(
-                "A receive that finds none ends with `ENOBUFS`; such receives are armed again in turn, {} a tick. The bytes stay in the socket meanwhile.",
+                "A receive that finds none ends with `ENOBUFS`, and its bytes stay in the socket. Such receives are \
+                 armed again in order, {} per tick.",
                 runtime::RECEIVE_BUFFERS / 2
             ),
-        ),
-        (
-            "epoll: buffer of a receive",
+        )
+        .row(
+            "epoll: size of one receive",
             bytes(runtime::SHARED_BUFFER_BYTES),
-            effect("The socket is read again in the next tick, after the others."),
-        ),
-        (
-            "epoll: events, and connections accepted at one listener, in a tick",
-            format!("{}, {}", runtime::READY_EVENTS, runtime::ACCEPTS_A_TICK),
-            effect("The next tick follows without sleep."),
-        ),
-        (
+            "The socket is read again in the next tick, after the others.",
+        )
+        .row(
+            "epoll: events per tick; connections accepted per listener and tick",
+            format!("{}; {}", runtime::READY_EVENTS, runtime::ACCEPTS_A_TICK),
+            NO_SLEEP,
+        )
+        .row(
             "messages in one mailbox",
-            runtime::MAILBOX_MESSAGES.to_string(),
+            runtime::MAILBOX_MESSAGES,
             format!(
-                "The rest waits in the sender's outbox, and the sender does not sleep until it is empty. From {} messages on, clients that feed it are stalled.",
-                shard::OUTBOX_BATCHES + 1
+                "The rest waits in the sender's outbox, and the sender [polls for room](#mailboxes). With more than \
+                 {} messages in the outbox, the clients that feed it are stalled.",
+                shard::OUTBOX_BATCHES
             ),
-        ),
-        (
-            "messages taken from one mailbox in a tick",
-            runtime::MESSAGES_A_TICK.to_string(),
-            effect("The next tick follows without sleep."),
-        ),
-        (
-            "commands, or bytes of arguments, in one batch",
-            format!("{}, {}", shard::BATCH_COMMANDS, bytes(shard::BATCH_BYTES)),
-            effect("The batch is posted, and the tick begins another one."),
-        ),
-        (
-            "pieces, and bytes, of one send",
-            format!("{}, {}", runtime::SEND_PIECES, bytes(runtime::SEND_BYTES)),
-            effect("The rest is sent when these have left."),
-        ),
-        (
-            "pause of accepting",
+        )
+        .row("messages taken from one mailbox per tick", runtime::MESSAGES_A_TICK, NO_SLEEP)
+        .row(
+            "commands in one batch; size of their arguments",
+            format!("{}; {}", shard::BATCH_COMMANDS, bytes(shard::BATCH_BYTES)),
+            "The batch is posted, and the tick begins another.",
+        )
+        .row(
+            "buffers in one send; its size",
+            format!("{}; {}", runtime::SEND_PIECES, bytes(runtime::SEND_BYTES)),
+            "The rest is sent when this send completes.",
+        )
+        .row(
+            "pause after a failed accept",
             format!("{} ms", runtime::ACCEPT_PAUSE_MS),
-            effect(
-                "After an accept that failed, as it does without file descriptors; connections wait in the backlog.",
-            ),
-        ),
-    ])
+            "Accepting is retried. Connections wait in the backlog meanwhile.",
+        );
+    table.0
 }

@@ -4,6 +4,7 @@
 mod commands;
 mod layers;
 mod limits;
+mod links;
 mod rust_version;
 
 use std::fs;
@@ -48,12 +49,12 @@ fn compare(path: &Path, text: &str, wanted: &str) {
 
 #[test]
 fn the_command_table_is_up_to_date() {
-    check("src/commands/README.md", &[("commands", commands::markdown())]);
+    check("deploy/manual/commands.md", &[("commands", commands::markdown())]);
 }
 
 #[test]
 fn the_limits_are_up_to_date() {
-    check("deploy/README.md", &[("limits", limits::of_a_node())]);
+    check("deploy/manual/limits.md", &[("limits", limits::of_a_node())]);
 }
 
 #[test]
