@@ -5,24 +5,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::long::Stage;
-use super::suspended::Status;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
-use crate::shard::limits::SCRIPT_KILLABLE_AFTER;
+use crate::shard::Shard;
 use crate::shard::mesh::tasks::{Call, build_reply};
 use crate::shard::transactions::busy::ScriptKind;
-use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
 
 const NOT_BUSY: Error = Error::text("NOTBUSY No scripts in execution right now.");
-const HAS_WRITTEN: Error = Error::text(
-    "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
-);
-const FROM_PRIMARY: Error = Error::text(
-    "UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be killed.",
-);
 
 impl Shard {
     pub(in crate::shard) fn script_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
@@ -47,24 +39,6 @@ impl Shard {
             }),
         }
     }
-
-    /// Returns this shard's long-running scripts with their running times. Briefly suspended scripts are excluded,
-    /// since any script may be one.
-    fn long_scripts(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
-        self.scripts.pending.iter_mut().filter_map(|(_, status)| {
-            let running = status.running_since?.elapsed();
-            (status.stage == Stage::Busy || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
-        })
-    }
-
-    /// Stops counting killed scripts as busy. They end only in their next turn, but PING must succeed as soon as the
-    /// kill is answered.
-    fn stop_counting_killed(&mut self, io: &mut ShardIo) {
-        let killed = self.scripts.pending.iter().filter(|(_, status)| status.is_killed).map(|(index, _)| index);
-        for index in killed.collect::<Vec<_>>() {
-            self.set_script_stage(io, index, Stage::Unnoticed);
-        }
-    }
 }
 
 /// Changes the function libraries under the whole-node lock, so that the change is entirely before or after any
@@ -87,8 +61,11 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
     while call.here(|shard, _| shard.env.now_ms) < until_ms {
         let found = call.on_all(|shard, _| {
-            let mut all = shard.scripts.pending.iter().map(|(_, status)| status);
-            all.find(|status| status.may_write && status.running_since.is_some())
+            shard
+                .scripts
+                .pending
+                .iter()
+                .find(|status| status.may_write && status.running_since.is_some())
                 .map(|status| (status.stage == Stage::Busy, status.kind))
         });
         match found.await.into_iter().flatten().next() {
@@ -102,18 +79,13 @@ pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
 
 /// Kills all long-running scripts of one kind that have not written. Replies OK if there was one.
 async fn kill(call: Rc<Call>, kind: ScriptKind) -> Result<Out, Error> {
-    let kill = move |(status, _): (&mut Status, Duration)| match *status {
-        Status { is_from_primary: true, .. } => Err(FROM_PRIMARY),
-        Status { wrote: true, .. } => Err(HAS_WRITTEN),
-        Status { kind: other, .. } if other != kind => Err(other.busy()),
-        Status { .. } => {
-            status.is_killed = true;
-            Ok(())
-        }
-    };
     let outcomes = call.on_all(move |shard, io| {
-        let outcomes: Vec<Outcome> = shard.long_scripts().map(kill).collect();
-        shard.stop_counting_killed(io);
+        let outcomes: Vec<Outcome> =
+            shard.scripts.pending.long_running().map(|(status, _)| status.kill(kind)).collect();
+        // Killed scripts end only in their next turn, but PING must succeed as soon as the kill is answered.
+        for index in shard.scripts.pending.killed() {
+            shard.set_script_stage(io, index, Stage::Unnoticed);
+        }
         outcomes
     });
     outcomes.await.into_iter().flatten().reduce(Result::or).unwrap_or(Err(NOT_BUSY))?;
@@ -123,11 +95,11 @@ async fn kill(call: Rc<Call>, kind: ScriptKind) -> Result<Out, Error> {
 /// Runs FUNCTION STATS, reporting the longest-running function.
 async fn stats(call: Rc<Call>) -> Result<Out, Error> {
     let longest = call.on_all(|shard, _| {
-        let functions = shard.long_scripts().filter(|(status, _)| status.kind == ScriptKind::Function);
+        let functions = shard.scripts.pending.long_running().filter(|(status, _)| status.kind == ScriptKind::Function);
         functions.max_by_key(|(_, running)| *running).map(|(status, running)| (status.args.clone(), running))
     });
     let longest = longest.await.into_iter().flatten().max_by_key(|(_, running)| *running);
-    let figures = call.here(|shard, _| shard.env.shared.scripts.stats());
+    let counts = call.here(|shard, _| shard.env.shared.scripts.stats());
     build_reply(call.proto, |out| {
         out.map(2);
         out.bulk_str("running_script");
@@ -140,9 +112,9 @@ async fn stats(call: Rc<Call>) -> Result<Out, Error> {
         out.bulk_str("LUA");
         out.map(2);
         out.bulk_str("libraries_count");
-        out.int(figures.libraries as i64);
+        out.int(counts.libraries as i64);
         out.bulk_str("functions_count");
-        out.int(figures.functions as i64);
+        out.int(counts.functions as i64);
         Ok(())
     })
 }

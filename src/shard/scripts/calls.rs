@@ -3,9 +3,10 @@
 use std::rc::Rc;
 
 use super::footprint::{Effect, Footprint};
-use super::{Attempt, Invocation, Need};
-use crate::acl::Denial;
+use super::invocation::Invocation;
+use super::{Attempt, Need};
 use crate::acl::limits::MAX_LOGGED_PER_SCRIPT;
+use crate::acl::{Denial, Request};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
@@ -25,7 +26,8 @@ use crate::shard::barrier::NO_CLIENT;
 use crate::shard::limits::SCRIPT_SLICE;
 use crate::shard::mesh::tasks;
 use crate::shard::pipeline::call::{Call, DataHandler};
-use crate::shard::{Shard, ShardIo, server};
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::{Env, Shard, ShardIo, server};
 use crate::tracking::Reader;
 
 const UNKNOWN: Error = Error::text("ERR Unknown Redis command called from script");
@@ -67,7 +69,10 @@ impl Shard {
             nanoseconds += match if *is_calling { Event::Call } else { run.resume() } {
                 Event::Done => return Ok(()),
                 Event::Tick => self.metrics.lap(),
-                Event::Check => self.check_for_script(invocation, footprint.database, run.call()),
+                Event::Check => {
+                    check_acl(&self.env, invocation, footprint.database, run.call());
+                    self.metrics.lap()
+                }
                 Event::Call => {
                     *is_calling = true;
                     let took = self.call_for_script(io, invocation, footprint, denials, &mut run.call())?;
@@ -79,26 +84,12 @@ impl Shard {
                 }
             };
             if footprint.is_too_large() {
-                self.claim_whole_node(footprint)?;
+                self.key_claims().claim_whole_node(footprint)?;
                 break;
             }
         }
         footprint.time_us = None;
         Err(Need::Turn)
-    }
-
-    /// Runs `redis.acl_check_cmd`.
-    fn check_for_script(&mut self, invocation: &Invocation, database: usize, call: ScriptCall<'_>) -> u64 {
-        let mut out = Writer::new(call.reply, call.proto);
-        match self.env.commands.lookup(&call.args) {
-            Some(id) if !self.env.commands.get(id).accepts_arg_count(call.args.len()) => out.error(ARITY.message()),
-            Some(id) => {
-                let request = self.acl_request(id, &call.args, database);
-                out.int(invocation.user.as_ref().is_none_or(|user| user.check(&request).is_ok()).into());
-            }
-            None => out.error("ERR Invalid command passed to redis.acl_check_cmd()"),
-        }
-        self.metrics.lap()
     }
 
     /// Runs one command and returns the nanoseconds since the previous one. If it returns a `Need`, the command has had
@@ -111,11 +102,13 @@ impl Shard {
         denials: &mut Vec<Denial>,
         call: &mut ScriptCall<'_>,
     ) -> Result<u64, Need> {
-        let Some(id) = self.env.commands.lookup(&call.args) else { return Ok(self.fail_call(call, &UNKNOWN)) };
+        let Some(id) = self.env.commands.lookup(&call.args) else {
+            return Ok(fail_call(&mut self.metrics, call, &UNKNOWN));
+        };
         let command = self.env.commands.get(id);
         if let Err(error) = self.may_call(invocation, footprint, denials, id, call) {
             self.metrics.stats.record_rejected(id.index());
-            return Ok(self.fail_call(call, &error));
+            return Ok(fail_call(&mut self.metrics, call, &error));
         }
         let writes = command.flags.has(Flags::WRITE);
         let is_task = match command.handler {
@@ -125,16 +118,21 @@ impl Shard {
         };
         // If clients were paused while the script was suspended, it waits for the pause to end and restarts.
         if is_task || self.gates.paused && writes && !footprint.wrote {
-            self.claim_whole_node(footprint)?;
+            self.key_claims().claim_whole_node(footprint)?;
         }
         // A task finds its own keys, but in a cluster they must be checked first.
         let claims = !is_task || footprint.slots.is_some();
-        let hash = if claims { self.claim_keys(invocation, footprint, id, command, &call.args)? } else { None };
+        let hash = if claims {
+            let route = self.dispatch.route(id);
+            self.key_claims().claim_keys(invocation, footprint, route, command, &call.args)?
+        } else {
+            None
+        };
         if let Some(slots) = &mut footprint.slots
             && let Err(error) = self.check_script_call(slots, (id, call.args, footprint.database))
         {
             self.metrics.stats.record_rejected(id.index());
-            return Ok(self.fail_call(call, &error));
+            return Ok(fail_call(&mut self.metrics, call, &error));
         }
         // A write without a key fails, and must not make the script count as having written.
         footprint.wrote |= writes && footprint.holds_anything();
@@ -145,7 +143,7 @@ impl Shard {
         match command.handler {
             _ if is_task => Err(Need::Task(id)),
             Handler::Data(handler) => {
-                let data = Call { hash, ..self.data_call(invocation, footprint, id, handler, call) };
+                let data = Call { hash, ..data_call(&self.env, invocation, footprint, id, handler, call) };
                 Ok(self.run_data_call(io, invocation, footprint, &data, call))
             }
             Handler::Server(Server::Publish) => Ok(self.publish_later(footprint, id, Kind::Channel, call)),
@@ -155,10 +153,10 @@ impl Shard {
                     &mut Writer::new(call.reply, call.proto),
                     *footprint.time_us.get_or_insert_with(clock::unix_us),
                 );
-                Ok(self.count_call(id))
+                Ok(count_call(&mut self.metrics, id))
             }
             Handler::Server(server) => Ok(self.run_session_call(io, footprint, id, server, call)),
-            Handler::Container => Ok(self.fail_call(call, &ARITY)),
+            Handler::Container => Ok(fail_call(&mut self.metrics, call, &ARITY)),
         }
     }
 
@@ -217,28 +215,6 @@ impl Shard {
         Ok(())
     }
 
-    fn fail_call(&mut self, call: &mut ScriptCall<'_>, error: &Error) -> u64 {
-        call.reply.clear();
-        Writer::new(call.reply, call.proto).error(error.message());
-        self.metrics.stats.record_error(error.message());
-        self.metrics.lap()
-    }
-
-    fn data_call(
-        &self,
-        invocation: &Invocation,
-        footprint: &Footprint,
-        id: CommandId,
-        handler: DataHandler,
-        call: &ScriptCall<'_>,
-    ) -> Call {
-        let Origin { touches, tracks, from_primary: applied, routing, .. } = invocation.origin;
-        let touches = touches || self.env.commands.get(id).name == "touch";
-        let (database, proto) = (footprint.database, call.proto);
-        let visiting = footprint.locks().1.next().is_some();
-        Call { id, handler, database, proto, touches, tracks, applied, routing, hash: None, visiting, blocks: false }
-    }
-
     fn run_data_call(
         &mut self,
         io: &mut ShardIo,
@@ -249,8 +225,9 @@ impl Shard {
     ) -> u64 {
         let max_bytes = self.dispatch.max_reply_bytes;
         self.dispatch.max_reply_bytes = max_bytes.min(self.env.config.script_max_memory as usize);
-        let response =
-            self.with_script_log(footprint, call.replicates, |shard| shard.run_handler(data, &call.args, call.reply));
+        footprint.enter_log(&mut self.data, call.replicates);
+        let response = self.run_handler(data, &call.args, call.reply);
+        footprint.leave_log(&mut self.data);
         self.dispatch.max_reply_bytes = max_bytes;
         self.metrics.record(data.id, &response);
         self.metrics.stats.counters.nested_commands += 1;
@@ -269,26 +246,9 @@ impl Shard {
             footprint.repeat_read_after_changes(data, &call.args, reader);
         }
         if response.too_large {
-            self.fail_call(call, &REPLY_TOO_LARGE);
+            fail_call(&mut self.metrics, call, &REPLY_TOO_LARGE);
         }
         response.nanoseconds
-    }
-
-    /// Runs `work` with its log entries directed into the script's block. Unless `replicates`, only expiries are
-    /// logged.
-    #[inline]
-    fn with_script_log<R>(
-        &mut self,
-        footprint: &mut Footprint,
-        replicates: bool,
-        work: impl FnOnce(&mut Shard) -> R,
-    ) -> R {
-        self.data.begin_block(std::mem::take(&mut footprint.log));
-        self.data.is_unlogged = !replicates;
-        let result = work(self);
-        self.data.is_unlogged = false;
-        footprint.log = self.data.log.leave_block();
-        result
     }
 
     /// Runs PUBLISH or SPUBLISH, deferring the message until the script has ended.
@@ -301,19 +261,15 @@ impl Shard {
     ) -> u64 {
         let (database, channel) = (footprint.database, call.args.get(1));
         if !self.gates.cluster {
-            self.with_script_log(footprint, call.replicates, |shard| shard.log_command(database, &call.args));
+            footprint.enter_log(&mut self.data, call.replicates);
+            self.log_command(database, &call.args);
+            footprint.leave_log(&mut self.data);
         }
         let receivers = self.pubsub.receivers(kind, channel);
         footprint.has_receivers |= receivers > 0;
         Writer::new(call.reply, call.proto).int(receivers);
         footprint.defer(Effect::Publish { kind, channel: channel.to_vec(), payload: call.args.get(2).to_vec() });
-        self.count_call(id)
-    }
-
-    fn count_call(&mut self, id: CommandId) -> u64 {
-        let nanoseconds = self.metrics.lap();
-        self.metrics.stats.record_call(id.index(), nanoseconds, CallResult::Ok);
-        nanoseconds
+        count_call(&mut self.metrics, id)
     }
 
     /// Runs a command that needs only a session, such as PING or SELECT.
@@ -325,19 +281,7 @@ impl Shard {
         server: Server,
         call: &mut ScriptCall<'_>,
     ) -> u64 {
-        let mut client = self.scripts.client.take().unwrap_or_else(|| {
-            let mut client = Client::new(
-                0,
-                NO_CLIENT,
-                Endpoints { peer: None, local: None },
-                None,
-                Session::internal(),
-                self.env.now_ms,
-            );
-            // It has no socket to flush.
-            (client.output.queued, client.session.modes.in_block) = (true, true);
-            Box::new(client)
-        });
+        let mut client = self.scripts.client.take().unwrap_or_else(|| new_client(self.env.now_ms));
         (client.session.database, client.session.proto) = (footprint.database, call.proto);
         std::mem::swap(&mut client.output.ready, call.reply);
         self.execute_server(io, &mut client, id, server, &call.args);
@@ -345,8 +289,60 @@ impl Shard {
         footprint.database = client.session.database;
         let overflowed = std::mem::take(&mut client.output.overflowed);
         self.scripts.client = Some(client);
-        if overflowed { self.fail_call(call, &REPLY_TOO_LARGE) } else { self.metrics.lap() }
+        if overflowed { fail_call(&mut self.metrics, call, &REPLY_TOO_LARGE) } else { self.metrics.lap() }
     }
+}
+
+/// Runs `redis.acl_check_cmd`.
+fn check_acl(env: &Env, invocation: &Invocation, database: usize, call: ScriptCall<'_>) {
+    let mut out = Writer::new(call.reply, call.proto);
+    match env.commands.lookup(&call.args) {
+        Some(id) if !env.commands.get(id).accepts_arg_count(call.args.len()) => out.error(ARITY.message()),
+        Some(id) => {
+            let request = Request { commands: &env.commands, id, args: call.args, database };
+            out.int(invocation.user.as_ref().is_none_or(|user| user.check(&request).is_ok()).into());
+        }
+        None => out.error("ERR Invalid command passed to redis.acl_check_cmd()"),
+    }
+}
+
+fn data_call(
+    env: &Env,
+    invocation: &Invocation,
+    footprint: &Footprint,
+    id: CommandId,
+    handler: DataHandler,
+    call: &ScriptCall<'_>,
+) -> Call {
+    let Origin { touches, tracks, from_primary: applied, routing, .. } = invocation.origin;
+    let touches = touches || env.commands.get(id).name == "touch";
+    let (database, proto) = (footprint.database, call.proto);
+    let visiting = footprint.locks().1.next().is_some();
+    Call { id, handler, database, proto, touches, tracks, applied, routing, hash: None, visiting, blocks: false }
+}
+
+/// Replies to a call with an error. Returns the nanoseconds since the previous call.
+fn fail_call(metrics: &mut Metrics, call: &mut ScriptCall<'_>, error: &Error) -> u64 {
+    call.reply.clear();
+    Writer::new(call.reply, call.proto).error(error.message());
+    metrics.stats.record_error(error.message());
+    metrics.lap()
+}
+
+/// Counts a successful call. Returns the nanoseconds since the previous call.
+fn count_call(metrics: &mut Metrics, id: CommandId) -> u64 {
+    let nanoseconds = metrics.lap();
+    metrics.stats.record_call(id.index(), nanoseconds, CallResult::Ok);
+    nanoseconds
+}
+
+/// Creates the pseudo-client under which a script's keyless commands run.
+fn new_client(now_ms: u64) -> Box<Client> {
+    let mut client =
+        Client::new(0, NO_CLIENT, Endpoints { peer: None, local: None }, None, Session::internal(), now_ms);
+    // It has no socket to flush.
+    (client.output.queued, client.session.modes.in_block) = (true, true);
+    Box::new(client)
 }
 
 fn answers_at_once(server: Server) -> bool {
@@ -371,7 +367,7 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
         shard.record_call(&task, id, &outcome, started);
         match outcome {
             Ok(out) if out.len() as u64 > shard.env.config.script_max_memory => {
-                shard.fail_call(&mut call, &REPLY_TOO_LARGE);
+                fail_call(&mut shard.metrics, &mut call, &REPLY_TOO_LARGE);
             }
             Ok(out) => *call.reply = out,
             Err(error) => Writer::new(call.reply, call.proto).error(error.message()),

@@ -10,7 +10,6 @@
 //! Invariant: the counters change before the shards are notified, and before the script's reply leaves.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use crate::commands::Outcome;
 use crate::pubsub::{Kind, SENTINEL_CHANNEL};
@@ -59,6 +58,23 @@ impl LongScripts {
         if self.is_watched.load(Ordering::Relaxed) && role == Role::Primary { self.check_not_busy() } else { Ok(()) }
     }
 
+    /// Counts a script under its new stage. Returns whether the shards must be notified.
+    fn change_stage(&self, kind: ScriptKind, before: Stage, after: Stage) -> bool {
+        if before == after {
+            return false;
+        }
+        if let Some(counter) = self.counter(after, kind) {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Some(counter) = self.counter(before, kind) {
+            counter.fetch_sub(1, Ordering::Relaxed);
+        }
+        if before == Stage::Busy && self.busy_kind().is_none() {
+            self.is_watched.store(false, Ordering::Relaxed);
+        }
+        after != Stage::Blocking
+    }
+
     fn busy(&self, kind: ScriptKind) -> &AtomicUsize {
         match kind {
             ScriptKind::Eval => &self.busy_evals,
@@ -84,24 +100,12 @@ pub fn check_no_busy_script(env: &Env) -> Outcome {
 impl Shard {
     /// Moves the script at `index` of `Scripts::pending` to `stage`. Called after each time slice of a busy script.
     pub(super) fn set_script_stage(&mut self, io: &mut ShardIo, index: usize, stage: Stage) {
+        let long_scripts = &self.env.shared.long_scripts;
         if stage == Stage::Busy && self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes()) > 0 {
-            self.env.shared.long_scripts.is_watched.store(true, Ordering::Relaxed);
+            long_scripts.is_watched.store(true, Ordering::Relaxed);
         }
         let status = &mut self.scripts.pending[index];
-        let before = std::mem::replace(&mut status.stage, stage);
-        if before == stage {
-            return;
-        }
-        if let Some(counter) = self.env.shared.long_scripts.counter(stage, status.kind) {
-            counter.fetch_add(1, Ordering::Relaxed);
-        }
-        if let Some(counter) = self.env.shared.long_scripts.counter(before, status.kind) {
-            counter.fetch_sub(1, Ordering::Relaxed);
-        }
-        if before == Stage::Busy && self.env.shared.long_scripts.busy_kind().is_none() {
-            self.env.shared.long_scripts.is_watched.store(false, Ordering::Relaxed);
-        }
-        if stage != Stage::Blocking {
+        if long_scripts.change_stage(status.kind, std::mem::replace(&mut status.stage, stage), stage) {
             self.notify_all(io, || Notice::LongScriptsChanged);
         }
     }
@@ -113,10 +117,26 @@ impl Shard {
         io.tick_again();
         self.queue_removal_step();
     }
+}
 
-    /// Whether a script of this shard has been running for `duration`.
-    pub(in crate::shard) fn has_script_older_than(&self, duration: Duration) -> bool {
-        let mut starts = self.scripts.pending.iter().filter_map(|(_, status)| status.running_since);
-        starts.any(|start| start.elapsed() >= duration)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watched_primary_refuses_writes_until_the_last_busy_script_ends() {
+        let all = LongScripts::default();
+        assert!(!all.change_stage(ScriptKind::Eval, Stage::Unnoticed, Stage::Blocking));
+        assert!(all.is_any_blocking() && all.check_not_busy().is_ok());
+        assert!(all.change_stage(ScriptKind::Eval, Stage::Blocking, Stage::Busy));
+        assert!(!all.is_any_blocking() && all.check_not_busy().is_err());
+        assert!(all.check_writes(Role::Primary).is_ok(), "no Sentinel watches the node");
+
+        all.is_watched.store(true, Ordering::Relaxed);
+        all.change_stage(ScriptKind::Function, Stage::Unnoticed, Stage::Busy);
+        all.change_stage(ScriptKind::Eval, Stage::Busy, Stage::Unnoticed);
+        assert!(all.check_writes(Role::Primary).is_err());
+        all.change_stage(ScriptKind::Function, Stage::Busy, Stage::Unnoticed);
+        assert!(all.check_writes(Role::Primary).is_ok() && !all.is_watched.load(Ordering::Relaxed));
     }
 }

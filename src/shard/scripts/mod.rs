@@ -16,36 +16,32 @@
 pub mod admin;
 mod calls;
 mod footprint;
+mod invocation;
 mod long;
+mod pending;
 mod suspended;
 
-use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
-use slab::Slab;
-
+pub use invocation::is_script;
 pub use long::{LongScripts, check_no_busy_script};
 pub use suspended::Job;
 
-use super::limits::MAX_PENDING_SCRIPTS;
+use super::mesh::batches::Batches;
 use super::{Message, Notice, Shard, ShardIo};
-use crate::acl::{Denial, User};
+use crate::acl::Denial;
 use crate::commands::lookup::CommandId;
-use crate::commands::options::int;
-use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Error, Flags, Handler, Server};
+use crate::commands::{Error, Flags};
 use crate::config::Config;
-use crate::journal::log::LogBlock;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Writer};
 use crate::runtime::ExecutorId;
-use crate::script::{Engine, Libraries, Program, Registry, Run, Source};
+use crate::script::{Engine, Libraries, Registry, Run};
 use crate::session::batch::{Batch, Origin, Response};
 use crate::session::client::{Client, PauseReason};
 use footprint::Footprint;
-
-/// The index of a script's first key among the arguments.
-const FIRST_KEY: usize = 3;
+use invocation::{Caller, Invocation, shard_of_script};
 
 const NO_CLUSTER: Error = Error::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const NOT_READ_ONLY: Error = Error::text("ERR Can not execute a script with write flag using *_ro command.");
@@ -53,7 +49,7 @@ const NOT_READ_ONLY: Error = Error::text("ERR Can not execute a script with writ
 pub struct Scripts {
     engine: Engine,
     /// The scripts that are waiting or suspended on this shard.
-    pending: Slab<suspended::Status>,
+    pending: pending::Pending,
     /// Number of scripts that resume in the next tick.
     waiting_for_turn: u64,
     /// The last script's footprint, kept for reuse.
@@ -68,7 +64,7 @@ impl Scripts {
     pub fn new(registry: Arc<Registry>, config: &Config) -> Scripts {
         let mut scripts = Scripts {
             engine: Engine::new(registry),
-            pending: Slab::new(),
+            pending: Default::default(),
             waiting_for_turn: 0,
             spare: None,
             client: None,
@@ -83,7 +79,7 @@ impl Scripts {
     }
 
     /// Frees unused interpreter state. Part of housekeeping.
-    pub fn tend(&mut self) {
+    pub fn maintain(&mut self) {
         self.engine.maintain();
     }
 
@@ -97,32 +93,13 @@ impl Scripts {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.pending.is_empty()
+        self.pending.len() == 0
     }
 
-    /// Returns the traits to check against the node's state for a command. For a script, they depend on its flags.
-    #[inline]
-    pub fn traits(&mut self, command: &Command, args: &Args<'_>) -> CombinedFlags {
-        match source_of(command).and_then(|source| self.engine.program(source, args.get(1)).ok()) {
-            Some(program) => traits_of(command, &program),
-            None => CombinedFlags::of(command),
-        }
+    /// Returns whether a script of this shard has been running for `duration`.
+    pub fn has_older_than(&self, duration: Duration) -> bool {
+        self.pending.iter().filter_map(|status| status.running_since).any(|start| start.elapsed() >= duration)
     }
-}
-
-/// The parts of a script call that stay the same across attempts.
-struct Invocation {
-    /// The client's shard.
-    client_shard: ExecutorId,
-    origin: Origin,
-    /// The ACL user that its commands run as, if that user is restricted.
-    user: Option<Rc<User>>,
-    id: CommandId,
-    program: Program,
-    keys: usize,
-    traits: CombinedFlags,
-    /// Whether it is part of a MULTI block, which holds the whole-node lock.
-    in_block: bool,
 }
 
 /// One attempt to run a script.
@@ -199,20 +176,22 @@ impl Shard {
         if self.gates.monitors {
             self.feed_monitors(io, client, id, args);
         }
-        if !in_block && let Some(core) = self.shard_of_script(id, args).filter(|core| *core != self.env.id) {
-            let mut batch = self.await_script(client, core, id, args);
+        if !in_block && let Some(shard) = shard_of_script(&self.env, id, args).filter(|shard| *shard != self.env.id) {
+            let mut batch = await_script(&mut self.batches, client, shard, id, args);
             batch.user = client.session.restricted_user().map(|user| user.name().into());
             self.metrics.stats.counters.remote_commands_sent += 1;
-            return io.post(core, Message::Requests(batch));
+            return io.post(shard, Message::Requests(batch));
         }
         let user = client.session.restricted_user().cloned();
-        let mut ending = match self.invoke(self.env.id, client.origin(), user, id, args, in_block) {
+        let caller = Caller { client_shard: self.env.id, origin: client.origin(), user, in_block };
+        let mut ending = match self.scripts.invoke(&self.env, caller, id, args) {
             Ok(invocation) => match self.begin_script(io, &invocation, args) {
                 Progress::Ended(ending) => ending,
                 progress => {
-                    let batch = self.await_script(client, self.env.id, id, args);
+                    let batch = await_script(&mut self.batches, client, self.env.id, id, args);
                     self.flush_deferred_pushes(client);
-                    return self.adopt_script(io, invocation, batch, started, progress);
+                    let job = self.scripts.adopt(&self.env, invocation, batch, started);
+                    return self.continue_script(io, job, progress);
                 }
             },
             Err(error) => Ending::NotRun(error, CallResult::Failed),
@@ -228,71 +207,24 @@ impl Shard {
         self.apply_backpressure(io, client);
     }
 
-    /// Returns whether a batch holds a script, which always travels alone.
-    #[inline]
-    pub(super) fn is_script(&self, batch: &Batch) -> bool {
-        matches!(&batch.requests[..], [only] if source_of(self.env.commands.get(only.command)).is_some())
-    }
-
     /// Runs a script from another shard's client whose declared keys are all here.
     pub(super) fn on_script(&mut self, io: &mut ShardIo, from: ExecutorId, batch: Box<Batch>) {
         self.metrics.begin_command();
         let (started, request) = (self.metrics.command_began(), batch.requests[0]);
         let args = batch.args(&request);
         let user = batch.user.as_ref().map(|name| self.access.user_of_script(name));
-        let ending = match self.invoke(from, request.origin, user, request.command, &args, false) {
+        let caller = Caller { client_shard: from, origin: request.origin, user, in_block: false };
+        let ending = match self.scripts.invoke(&self.env, caller, request.command, &args) {
             Ok(invocation) => match self.begin_script(io, &invocation, &args) {
                 Progress::Ended(ending) => ending,
-                progress => return self.adopt_script(io, invocation, batch, started, progress),
+                progress => {
+                    let job = self.scripts.adopt(&self.env, invocation, batch, started);
+                    return self.continue_script(io, job, progress);
+                }
             },
             Err(error) => Ending::NotRun(error, CallResult::Failed),
         };
         self.answer_script(io, from, batch, started, ending);
-    }
-
-    /// Returns the shard that owns all the declared keys, if there is one.
-    fn shard_of_script(&self, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
-        if self.env.slots.owns_all_slots(self.env.id) {
-            return Some(self.env.id);
-        }
-        let keys = key_count(self.env.commands.get(id), args).ok()?;
-        let mut cores = declared_keys(args, keys).map(|key| self.env.slots.shard_of_key(key));
-        cores.next().filter(|first| cores.all(|core| core == *first))
-    }
-
-    /// Pauses the client and returns the batch that will carry its script's reply. A script may touch any key, so no
-    /// other command of the client runs meanwhile.
-    fn await_script(&mut self, client: &mut Client, core: ExecutorId, id: CommandId, args: &Args<'_>) -> Box<Batch> {
-        let sequence = client.output.replies.wait(core, client.output.muted);
-        client.paused_by.add(if client.session.modes.in_block { PauseReason::TASK } else { PauseReason::BARRIER });
-        let mut batch = self.batches.take();
-        batch.push(Origin { sequence, ..client.origin() }, id, args, None);
-        batch
-    }
-
-    fn invoke(
-        &mut self,
-        core: ExecutorId,
-        origin: Origin,
-        user: Option<Rc<User>>,
-        id: CommandId,
-        args: &Args<'_>,
-        in_block: bool,
-    ) -> Result<Invocation, Error> {
-        let command = self.env.commands.get(id);
-        let Some(source) = source_of(command) else { unreachable!("{} runs no script", command.name) };
-        if self.scripts.pending.len() >= MAX_PENDING_SCRIPTS && !origin.from_primary {
-            return Err(Error::text("ERR Too many scripts are waiting"));
-        }
-        // The precedence of these two errors is as in Redis.
-        let keys = key_count(command, args);
-        let is_malformed_sha = matches!(source, Source::Sha) && args.get(1).len() != 40;
-        if !matches!(source, Source::Function) && !is_malformed_sha {
-            keys.clone()?;
-        }
-        let program = self.scripts.engine.program(source, args.get(1))?;
-        let traits = if origin.from_primary { CombinedFlags::default() } else { traits_of(command, &program) };
-        Ok(Invocation { client_shard: core, origin, user, id, program, keys: keys?, traits, in_block })
     }
 
     /// Runs a script as far as it can get without waiting.
@@ -383,26 +315,28 @@ impl Shard {
         }
     }
 
-    fn restart(&mut self, io: &mut ShardIo, attempt: Attempt) -> Progress {
+    /// Rolls an attempt back, so that the script starts again under the whole-node lock.
+    fn restart(&mut self, io: &mut ShardIo, mut attempt: Attempt) -> Progress {
         self.metrics.stats.counters.scripts_restarted += 1;
-        self.roll_back(io, attempt.footprint);
+        attempt.footprint.roll_back(&mut self.data);
+        self.release_footprint(io, attempt.footprint);
         Progress::Waits(Scope::WholeNode)
     }
 
     fn answer_script(
         &mut self,
         io: &mut ShardIo,
-        core: ExecutorId,
+        shard: ExecutorId,
         mut batch: Box<Batch>,
         started: u64,
         mut ending: Ending,
     ) {
         if let Some(denials) = ending.take_denials() {
-            self.notify(io, core, Notice::ScriptDenials(batch.requests[0].origin.socket, denials));
+            self.notify(io, shard, Notice::ScriptDenials(batch.requests[0].origin.socket, denials));
         }
         let response = self.write_script_reply(ending, started, &mut batch.replies);
         batch.responses.push(response);
-        self.answer_batch(io, core, batch);
+        self.answer_batch(io, shard, batch);
     }
 
     /// Writes a script's reply.
@@ -436,50 +370,39 @@ impl Shard {
             ..Response::default()
         }
     }
+}
 
-    /// Takes the log of the enclosing MULTI block, which the script continues.
-    fn log_of_block(&mut self, invocation: &Invocation) -> LogBlock {
-        if invocation.in_block { self.data.log.leave_block() } else { LogBlock::default() }
+/// Pauses the client and returns the batch that will carry its script's reply. A script may touch any key, so no
+/// other command of the client runs meanwhile.
+fn await_script(
+    batches: &mut Batches,
+    client: &mut Client,
+    shard: ExecutorId,
+    id: CommandId,
+    args: &Args<'_>,
+) -> Box<Batch> {
+    let sequence = client.output.replies.wait(shard, client.output.muted);
+    client.paused_by.add(if client.session.modes.in_block { PauseReason::TASK } else { PauseReason::BARRIER });
+    let mut batch = batches.take();
+    batch.push(Origin { sequence, ..client.origin() }, id, args, None);
+    batch
+}
+
+impl Scripts {
+    #[deprecated(note = "use `maintain`")]
+    pub fn tend(&mut self) {
+        self.maintain();
     }
 }
 
-/// Returns how a command identifies its script, if it runs one.
-#[inline]
-fn source_of(command: &Command) -> Option<Source> {
-    match command.handler {
-        Handler::Server(Server::Eval) => Some(Source::Body),
-        Handler::Server(Server::EvalSha) => Some(Source::Sha),
-        Handler::Server(Server::Fcall) => Some(Source::Function),
-        Handler::Server(_) | Handler::Data(_) | Handler::Container => None,
+impl Shard {
+    #[deprecated(note = "use `scripts::is_script(&env, batch)`")]
+    pub(super) fn is_script(&self, batch: &Batch) -> bool {
+        is_script(&self.env, batch)
     }
-}
 
-/// Returns a script's traits. A script with flags declares its behaviour. One without flags may write, and is refused
-/// only when it does.
-fn traits_of(command: &Command, program: &Program) -> CombinedFlags {
-    let base = command.flags.without(Flags::STALE);
-    let Some(script) = program.flags() else { return CombinedFlags::of_flags(base) };
-    let only_if = |holds: bool, flag: Flags| if holds { flag } else { Flags::NONE };
-    CombinedFlags::of_flags(
-        base.without(Flags::MAY_REPLICATE)
-            | only_if(!script.no_writes, Flags::WRITE)
-            | only_if(!script.no_writes && !script.allow_oom, Flags::DENYOOM)
-            | only_if(script.allow_stale, Flags::STALE),
-    )
-}
-
-fn key_count(command: &Command, args: &Args<'_>) -> Result<usize, Error> {
-    let count = int(args.get(2)).map_err(|error| match source_of(command) {
-        Some(Source::Function) => Error::text("ERR Bad number of keys provided"),
-        _ => error,
-    })?;
-    match usize::try_from(count) {
-        Ok(count) if count <= args.len() - FIRST_KEY => Ok(count),
-        Ok(_) => Err(Error::text("ERR Number of keys can't be greater than number of args")),
-        Err(_) => Err(Error::text("ERR Number of keys can't be negative")),
+    #[deprecated(note = "use `scripts.has_older_than`")]
+    pub(super) fn has_script_older_than(&self, duration: Duration) -> bool {
+        self.scripts.has_older_than(duration)
     }
-}
-
-fn declared_keys<'a>(args: &Args<'a>, count: usize) -> impl Iterator<Item = &'a [u8]> {
-    args.iter_from(FIRST_KEY).take(count)
 }

@@ -7,10 +7,13 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::footprint::{Fetched, Footprint};
+use super::invocation::{Invocation, declared_keys};
 use super::long::Stage;
-use super::{Attempt, Ending, Invocation, Need, Progress, Scope, calls, declared_keys};
+use super::pending::Status;
+use super::{Attempt, Ending, Need, Progress, Scope, Scripts, calls};
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Handler, Server, clipped};
+use crate::keyspace::Hasher;
 use crate::observe::stats::CallResult;
 use crate::resp::OwnedArgs;
 use crate::session::batch::Batch;
@@ -19,7 +22,7 @@ use crate::shard::limits::SCRIPT_LONG_AFTER;
 use crate::shard::mesh::tasks::on_all;
 use crate::shard::transactions::Work;
 use crate::shard::transactions::busy::ScriptKind;
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
 
@@ -44,20 +47,6 @@ enum Awaited {
     Keys(Attempt, Fetched),
 }
 
-/// The state of a script that SCRIPT KILL and FUNCTION STATS see.
-pub(super) struct Status {
-    pub kind: ScriptKind,
-    /// For FUNCTION STATS; empty for an EVAL.
-    pub args: OwnedArgs,
-    /// When its attempt was first suspended; `None` while it waits to begin.
-    pub running_since: Option<Instant>,
-    pub is_from_primary: bool,
-    pub may_write: bool,
-    pub wrote: bool,
-    pub is_killed: bool,
-    pub stage: Stage,
-}
-
 impl Job {
     /// Returns the traits by which a pause may postpone its transaction. A script that has started is not postponed.
     pub fn traits(&self) -> CombinedFlags {
@@ -78,19 +67,29 @@ impl Job {
     pub fn is_from_primary(&self) -> bool {
         self.invocation.origin.from_primary
     }
+
+    /// Notes that it waits for the locks of `scope`, and returns the plan for their transaction.
+    fn await_locks(&mut self, env: &Env, hasher: &Hasher, scope: Scope) -> Plan {
+        let Invocation { client_shard, origin, keys, .. } = self.invocation;
+        let mut plan = Plan::new(&env.slots, origin.socket).with_client_shard(client_shard);
+        self.awaits = Some(Awaited::Locks(scope));
+        match scope {
+            Scope::WholeNode => plan.all(Mode::Exclusive),
+            Scope::DeclaredKeys => {
+                for key in declared_keys(&self.batch.args(&self.batch.requests[0]), keys) {
+                    plan.key(origin.database.into(), hasher.hash(key), key);
+                }
+            }
+        }
+        plan
+    }
 }
 
-impl Shard {
-    pub(super) fn adopt_script(
-        &mut self,
-        io: &mut ShardIo,
-        invocation: Invocation,
-        batch: Box<Batch>,
-        started: u64,
-        progress: Progress,
-    ) {
-        let is_function = matches!(self.env.commands.get(invocation.id).handler, Handler::Server(Server::Fcall));
-        let status = self.scripts.pending.insert(Status {
+impl Scripts {
+    /// Registers a script that cannot finish at once.
+    pub(super) fn adopt(&mut self, env: &Env, invocation: Invocation, batch: Box<Batch>, started: u64) -> Box<Job> {
+        let is_function = matches!(env.commands.get(invocation.id).handler, Handler::Server(Server::Fcall));
+        let status = self.pending.insert(Status {
             kind: if is_function { ScriptKind::Function } else { ScriptKind::Eval },
             args: if is_function { batch.args(&batch.requests[0]).to_owned() } else { OwnedArgs::default() },
             running_since: None,
@@ -100,10 +99,19 @@ impl Shard {
             is_killed: false,
             stage: Stage::Unnoticed,
         });
-        let job = Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false };
-        self.continue_script(io, Box::new(job), progress);
+        Box::new(Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false })
     }
 
+    /// Clears a script's long-running state when an attempt ends.
+    fn end_attempt(&mut self, env: &Env, job: &mut Job) {
+        self.pending[job.status].running_since = None;
+        if std::mem::take(&mut job.busy_locks) > 0 {
+            env.shared.busy_scripts.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Shard {
     /// Continues a script whose transaction has acquired its locks or was refused.
     pub(in crate::shard) fn on_script_transaction(
         &mut self,
@@ -146,8 +154,7 @@ impl Shard {
         let args = job.batch.args(&job.batch.requests[0]);
         // The function may have been replaced or deleted meanwhile.
         if self.scripts.pending[job.status].kind == ScriptKind::Function {
-            let Invocation { client_shard: core, origin, id, in_block, .. } = job.invocation;
-            match self.invoke(core, origin, job.invocation.user.clone(), id, &args, in_block) {
+            match self.scripts.invoke(&self.env, job.invocation.caller(), job.invocation.id, &args) {
                 Ok(invocation) => {
                     self.scripts.pending[job.status].may_write = invocation.traits.may_propagate();
                     job.invocation = invocation;
@@ -183,18 +190,25 @@ impl Shard {
         }
     }
 
-    fn continue_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, progress: Progress) {
+    /// Arranges the next step of a script that has an entry in `Scripts::pending`.
+    pub(super) fn continue_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, progress: Progress) {
+        if !matches!(progress, Progress::Suspended(..)) {
+            self.set_script_stage(io, job.status, Stage::Unnoticed);
+            self.scripts.end_attempt(&self.env, &mut job);
+        }
         match progress {
             Progress::Waits(scope) => {
-                self.end_busy(io, &mut job);
-                self.lock_for_script(io, job, scope);
+                let plan = job.await_locks(&self.env, self.data.keyspace.hasher(), scope);
+                match scope {
+                    Scope::WholeNode => _ = self.begin_whole_node(io, plan, Work::Script(job)),
+                    Scope::DeclaredKeys => _ = self.begin_transaction(io, plan, Work::Script(job)),
+                }
             }
             Progress::Suspended(mut attempt, need) => {
                 self.watch_duration(io, &mut job, &mut attempt.footprint);
                 self.satisfy_need(io, job, attempt, need);
             }
             Progress::Delivering(ending) => {
-                self.end_busy(io, &mut job);
                 self.post_publications(io);
                 let Some((core, tasks)) = self.env.executor() else { return };
                 tasks.spawn(async move {
@@ -203,24 +217,8 @@ impl Shard {
                 });
             }
             Progress::Ended(ending) => {
-                self.end_busy(io, &mut job);
                 self.finish_script(io, *job, ending);
             }
-        }
-    }
-
-    fn lock_for_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
-        let Invocation { client_shard: core, origin, keys, .. } = job.invocation;
-        let mut plan = Plan::new(&self.env.slots, origin.socket).with_client_shard(core);
-        job.awaits = Some(Awaited::Locks(scope));
-        if scope == Scope::WholeNode {
-            plan.all(Mode::Exclusive);
-            self.begin_whole_node(io, plan, Work::Script(job));
-        } else {
-            for key in declared_keys(&job.batch.args(&job.batch.requests[0]), keys) {
-                plan.key(origin.database.into(), self.data.keyspace.hasher().hash(key), key);
-            }
-            self.begin_transaction(io, plan, Work::Script(job));
         }
     }
 
@@ -251,7 +249,7 @@ impl Shard {
     fn finish_script(&mut self, io: &mut ShardIo, job: Job, ending: Ending) {
         let Job { invocation, batch, started, status, .. } = job;
         self.scripts.pending.remove(status);
-        let log = self.log_of_block(&invocation);
+        let log = invocation.take_block_log(&mut self.data);
         self.answer_script(io, invocation.client_shard, batch, started, ending);
         if invocation.in_block {
             self.with_connection(invocation.origin.socket, |shard, connection| {
@@ -296,18 +294,9 @@ impl Shard {
             if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
                 self.env.shared.busy_scripts.fetch_add(1, Ordering::Relaxed);
             }
-            locks.into_iter().for_each(|(core, ticket)| self.notify(io, core, Notice::LockIsBusy(ticket, kind)));
+            locks.into_iter().for_each(|(shard, ticket)| self.notify(io, shard, Notice::LockIsBusy(ticket, kind)));
         }
         // After the locks are marked: deferred requests queue now, and are refused at once.
         self.set_script_stage(io, job.status, Stage::Busy);
-    }
-
-    /// Clears a script's long-running state when an attempt ends.
-    fn end_busy(&mut self, io: &mut ShardIo, job: &mut Job) {
-        self.set_script_stage(io, job.status, Stage::Unnoticed);
-        self.scripts.pending[job.status].running_since = None;
-        if std::mem::take(&mut job.busy_locks) > 0 {
-            self.env.shared.busy_scripts.fetch_sub(1, Ordering::Relaxed);
-        }
     }
 }

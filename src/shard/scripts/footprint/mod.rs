@@ -7,22 +7,25 @@
 //!   visible.
 //! - An attempt that holds the whole node is never rolled back.
 
+mod claims;
+
 use hashbrown::HashMap;
 
-use super::{Invocation, Need, Scope, declared_keys};
-use crate::commands::lookup::CommandId;
-use crate::commands::{Command, Flags};
+use super::invocation::{Invocation, declared_keys};
+use super::{Need, Scope, Scripts};
 use crate::journal::log::LogBlock;
-use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoCost};
+use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
 use crate::shard::cluster::ScriptSlots;
+use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_FETCHES, SCRIPT_KEYS, SCRIPT_UNTOLD_BYTES};
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Route, Shard, ShardIo};
+use crate::shard::{Shard, ShardIo};
 use crate::tracking::Reader;
-use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
-use crate::transaction::locks::{Claims, Mode, Ticket};
+use crate::transaction::checkout::Plan;
+use crate::transaction::locks::{Claims, Ticket};
+use claims::KeyClaims;
 
 /// A footprint with capacity for more keys than this is not reused for the next script.
 const KEPT_KEYS: usize = 4096;
@@ -109,6 +112,37 @@ pub(super) struct Fetch {
 pub(super) struct Fetched(Vec<Name>);
 
 impl Footprint {
+    /// Prepares a new or recycled footprint for an attempt.
+    fn begin(&mut self, invocation: &Invocation, now_ms: u64, scope: Scope, transaction: Option<usize>) {
+        (self.database, self.now_ms, self.transaction) = (invocation.origin.database.into(), now_ms, transaction);
+        (self.wrote, self.reply_needs_fsync, self.was_suspended) = (false, false, false);
+        (self.time_us, self.has_receivers, self.is_busy) = (None, false, false);
+        self.holds_whole_node = scope == Scope::WholeNode;
+    }
+
+    /// Restores the before-images, and drops the log and the deferred effects.
+    pub fn roll_back(&mut self, data: &mut Data) {
+        assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
+        for image in self.images.drain(..) {
+            data.keyspace_with(image.slot()).restore(image);
+        }
+        (self.log, self.deferred_effects) = Default::default();
+    }
+
+    /// Directs log entries into the script's block until [`Footprint::leave_log`]. Unless `replicates`, only expiries are
+    /// logged.
+    #[inline]
+    pub fn enter_log(&mut self, data: &mut Data, replicates: bool) {
+        data.begin_block(std::mem::take(&mut self.log));
+        data.is_unlogged = !replicates;
+    }
+
+    #[inline]
+    pub fn leave_log(&mut self, data: &mut Data) {
+        data.is_unlogged = false;
+        self.log = data.log.leave_block();
+    }
+
     pub fn defer(&mut self, effect: Effect) {
         self.deferred_bytes += size_of::<Effect>()
             + match &effect {
@@ -178,7 +212,25 @@ impl Footprint {
     }
 }
 
+impl Scripts {
+    /// Keeps a footprint for the next script, unless it has grown large.
+    fn recycle(&mut self, mut footprint: Box<Footprint>) {
+        if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= KEPT_KEYS {
+            footprint.keys.clear();
+            footprint.databases.clear();
+            footprint.unlocked.clear();
+            footprint.deferred_bytes = 0;
+            self.spare = Some(footprint);
+        }
+    }
+}
+
 impl Shard {
+    #[inline]
+    pub(super) fn key_claims(&mut self) -> KeyClaims<'_> {
+        KeyClaims { env: &self.env, gates: &self.gates, locks: self.transactions.locks(), data: &mut self.data }
+    }
+
     /// Creates the footprint for a new attempt. Returns `None` if the script must wait for its declared keys.
     pub(super) fn begin_footprint(
         &mut self,
@@ -188,12 +240,8 @@ impl Shard {
         transaction: Option<usize>,
     ) -> Option<Box<Footprint>> {
         let mut footprint = self.scripts.spare.take().unwrap_or_default();
-        let database = usize::from(invocation.origin.database);
-        (footprint.database, footprint.now_ms, footprint.transaction) = (database, self.env.now_ms, transaction);
-        (footprint.wrote, footprint.reply_needs_fsync, footprint.was_suspended) = (false, false, false);
-        (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
-        footprint.holds_whole_node = scope == Scope::WholeNode;
-        footprint.log = self.log_of_block(invocation);
+        footprint.begin(invocation, self.env.now_ms, scope, transaction);
+        footprint.log = invocation.take_block_log(&mut self.data);
         if self.gates.cluster {
             footprint.slots = (!invocation.origin.from_primary).then(|| {
                 let mut slots =
@@ -202,146 +250,11 @@ impl Shard {
                 slots
             });
         }
-        for key in declared_keys(args, invocation.keys).filter(|_| scope == Scope::DeclaredKeys) {
-            let hash = footprint.hash(self.data.keyspace.hasher(), key);
-            if transaction.is_none() && !self.claim_here(&mut footprint, hash) {
-                self.recycle_footprint(footprint);
-                return None;
-            }
-            footprint.add((database, hash.hash), transaction);
+        if scope == Scope::DeclaredKeys && !self.key_claims().claim_declared(invocation, &mut footprint, args) {
+            self.scripts.recycle(footprint);
+            return None;
         }
         Some(footprint)
-    }
-
-    /// Claims a key for the script if it is local and unlocked. Returns whether it did.
-    fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
-        let is_free = self.env.slots.shard_of(hash.slot) == self.env.id
-            && self.transactions.locks().is_free(lock_key(hash), Mode::Exclusive);
-        if is_free {
-            footprint.unlocked.add(lock_key(hash), Mode::Exclusive);
-        }
-        is_free
-    }
-
-    /// Returns whether the whole node can be claimed without messages or waiting.
-    fn is_alone(&self) -> bool {
-        self.env.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
-    }
-
-    pub(super) fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
-        if !footprint.holds_whole_node {
-            if !self.is_alone() {
-                return Err(Need::WholeNode);
-            }
-            footprint.holds_whole_node = true;
-            footprint.keys.clear();
-            footprint.unlocked.add_all(Mode::Exclusive);
-        }
-        Ok(())
-    }
-
-    /// Ensures that a command's keys are available and that its changes can be undone. Returns the hash of its single
-    /// key, if that was computed.
-    pub(super) fn claim_keys(
-        &mut self,
-        invocation: &Invocation,
-        footprint: &mut Footprint,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> Result<Option<KeyHash>, Need> {
-        if footprint.holds_whole_node && self.env.slots.shard_count() == 1 {
-            return Ok(None);
-        }
-        let (mut need, mut single) = (None, None);
-        match self.dispatch.route(id) {
-            // MOVE uses its one key in two databases.
-            Route::One(index) if command.name != "move" => {
-                let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
-                let (db, key) = (footprint.database, args.get(index.into()));
-                single = Some(self.claim_key(invocation, footprint, db, key, changes, &mut need));
-            }
-            _ => for_each_claim(command, args, footprint.database, |db, key, changes| {
-                if db < self.data.keyspace.databases() {
-                    self.claim_key(invocation, footprint, db, key, changes, &mut need);
-                }
-            }),
-        }
-        match need {
-            None => Ok(single),
-            Some(Need::Keys(mut fetch)) if fetch.are_locked => {
-                fetch.plan.mark_locked();
-                Err(Need::Keys(fetch))
-            }
-            Some(need) => Err(need),
-        }
-    }
-
-    fn claim_key(
-        &mut self,
-        invocation: &Invocation,
-        footprint: &mut Footprint,
-        db: usize,
-        key: &[u8],
-        changes: bool,
-        need: &mut Option<Need>,
-    ) -> KeyHash {
-        let hash = footprint.hash(self.data.keyspace.hasher(), key);
-        let (name, is_here) = ((db, hash.hash), self.env.slots.shard_of(hash.slot) == self.env.id);
-        match footprint.keys.get(&name).copied() {
-            Some(known) if known.has_image || known.was_read && !changes => return hash,
-            Some(_) => {}
-            None if !is_here => {
-                let are_locked = footprint.covers(hash);
-                let new = || {
-                    let plan =
-                        Plan::new(&self.env.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
-                    Need::Keys(Box::new(Fetch { plan, keys: Fetched::default(), are_locked }))
-                };
-                // Keys that need a lock and keys that do not are fetched separately.
-                if let Need::Keys(fetch) = need.get_or_insert_with(new)
-                    && fetch.are_locked == are_locked
-                {
-                    fetch.plan.key(db, hash, key);
-                    fetch.keys.0.push(name);
-                }
-                return hash;
-            }
-            None if footprint.holds_whole_node => {}
-            None if footprint.covers(hash) || self.claim_here(footprint, hash) => footprint.add(name, None),
-            None => {
-                *need = Some(Need::WholeNode);
-                return hash;
-            }
-        }
-        if !footprint.holds_whole_node
-            && let Err(more) = self.take_image(footprint, db, hash, key, changes)
-        {
-            *need = Some(more);
-        }
-        hash
-    }
-
-    /// Saves a key's before-image if the next command may change it. If that would cost more than locking the whole
-    /// node, claims the node instead.
-    fn take_image(
-        &mut self,
-        footprint: &mut Footprint,
-        db: usize,
-        hash: KeyHash,
-        key: &[u8],
-        changes: bool,
-    ) -> Result<(), Need> {
-        let most = if self.is_alone() { UndoCost::Small } else { UndoCost::Collection };
-        let space = self.data.keyspace_with(hash.slot);
-        let known = footprint.keys.entry((db, hash.hash)).or_default();
-        known.was_read = true;
-        if changes || space.has_due(db, hash, key, footprint.now_ms) {
-            let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_whole_node(footprint) };
-            known.has_image = true;
-            footprint.images.push(image);
-        }
-        Ok(())
     }
 
     /// Locks the keys that the script has touched, because other commands are about to run.
@@ -393,15 +306,6 @@ impl Shard {
         reply_needs_fsync
     }
 
-    pub(super) fn roll_back(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
-        assert!(!footprint.holds_whole_node, "a script that holds the whole node is never rolled back");
-        for image in footprint.images.drain(..) {
-            self.data.keyspace_with(image.slot()).restore(image);
-        }
-        (footprint.log, footprint.deferred_effects) = Default::default();
-        self.release_footprint(io, footprint);
-    }
-
     fn apply_deferred_effects(&mut self, io: &mut ShardIo, invocation: &Invocation, footprint: &mut Footprint) {
         for effect in std::mem::take(&mut footprint.deferred_effects) {
             match effect {
@@ -433,23 +337,14 @@ impl Shard {
         }
     }
 
-    fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
+    /// Ends the transactions of an attempt and releases its locks.
+    pub(super) fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
         // Release in reverse order, so that a key fetched under an earlier lock is returned before that lock is
         // released.
         while let Some(transaction) = footprint.fetches.pop().or_else(|| footprint.transaction.take()) {
             self.end_transaction(io, transaction);
         }
         footprint.tickets.drain(..).for_each(|ticket| self.rounds().release_lock(ticket));
-        self.recycle_footprint(footprint);
-    }
-
-    fn recycle_footprint(&mut self, mut footprint: Box<Footprint>) {
-        if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= KEPT_KEYS {
-            footprint.keys.clear();
-            footprint.databases.clear();
-            footprint.unlocked.clear();
-            footprint.deferred_bytes = 0;
-            self.scripts.spare = Some(footprint);
-        }
+        self.scripts.recycle(footprint);
     }
 }

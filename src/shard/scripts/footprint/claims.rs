@@ -1,0 +1,169 @@
+//! Claims keys for a running script: decides whether a key is available, must be fetched, or needs the whole-node lock,
+//! and saves its before-image.
+
+use super::{Fetch, Fetched, Footprint};
+use crate::commands::{Command, Flags};
+use crate::keyspace::{KeyHash, UndoCost};
+use crate::resp::Args;
+use crate::shard::data::Data;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::scripts::Need;
+use crate::shard::scripts::invocation::{Invocation, declared_keys};
+use crate::shard::transactions::Waiter;
+use crate::shard::{Env, Route};
+use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
+use crate::transaction::locks::{LockTable, Mode};
+
+/// A shard's keys and their locks, as a script sees them.
+pub(in crate::shard::scripts) struct KeyClaims<'a> {
+    pub env: &'a Env,
+    pub gates: &'a Gates,
+    pub locks: &'a LockTable<Waiter>,
+    pub data: &'a mut Data,
+}
+
+impl KeyClaims<'_> {
+    /// Claims a script's declared keys, which the footprint's transaction holds if it has one. Returns `false` if the
+    /// script must wait for them.
+    pub fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
+        for key in declared_keys(args, invocation.keys) {
+            let hash = footprint.hash(self.data.keyspace.hasher(), key);
+            if footprint.transaction.is_none() && !self.claim_here(footprint, hash) {
+                return false;
+            }
+            footprint.add((footprint.database, hash.hash), footprint.transaction);
+        }
+        true
+    }
+
+    /// Claims a key for the script if it is local and unlocked. Returns whether it did.
+    fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
+        let is_free =
+            self.env.slots.shard_of(hash.slot) == self.env.id && self.locks.is_free(lock_key(hash), Mode::Exclusive);
+        if is_free {
+            footprint.unlocked.add(lock_key(hash), Mode::Exclusive);
+        }
+        is_free
+    }
+
+    /// Returns whether the whole node can be claimed without messages or waiting.
+    fn is_alone(&self) -> bool {
+        self.env.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
+    }
+
+    pub fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
+        if !footprint.holds_whole_node {
+            if !self.is_alone() {
+                return Err(Need::WholeNode);
+            }
+            footprint.holds_whole_node = true;
+            footprint.keys.clear();
+            footprint.unlocked.add_all(Mode::Exclusive);
+        }
+        Ok(())
+    }
+
+    /// Ensures that a command's keys are available and that its changes can be undone. Returns the hash of its single
+    /// key, if that was computed.
+    pub fn claim_keys(
+        &mut self,
+        invocation: &Invocation,
+        footprint: &mut Footprint,
+        route: Route,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Result<Option<KeyHash>, Need> {
+        if footprint.holds_whole_node && self.env.slots.shard_count() == 1 {
+            return Ok(None);
+        }
+        let (mut need, mut single) = (None, None);
+        match route {
+            // MOVE uses its one key in two databases.
+            Route::One(index) if command.name != "move" => {
+                let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
+                let (db, key) = (footprint.database, args.get(index.into()));
+                single = Some(self.claim_key(invocation, footprint, db, key, changes, &mut need));
+            }
+            _ => for_each_claim(command, args, footprint.database, |db, key, changes| {
+                if db < self.data.keyspace.databases() {
+                    self.claim_key(invocation, footprint, db, key, changes, &mut need);
+                }
+            }),
+        }
+        match need {
+            None => Ok(single),
+            Some(Need::Keys(mut fetch)) if fetch.are_locked => {
+                fetch.plan.mark_locked();
+                Err(Need::Keys(fetch))
+            }
+            Some(need) => Err(need),
+        }
+    }
+
+    fn claim_key(
+        &mut self,
+        invocation: &Invocation,
+        footprint: &mut Footprint,
+        db: usize,
+        key: &[u8],
+        changes: bool,
+        need: &mut Option<Need>,
+    ) -> KeyHash {
+        let hash = footprint.hash(self.data.keyspace.hasher(), key);
+        let (name, is_here) = ((db, hash.hash), self.env.slots.shard_of(hash.slot) == self.env.id);
+        match footprint.keys.get(&name).copied() {
+            Some(known) if known.has_image || known.was_read && !changes => return hash,
+            Some(_) => {}
+            None if !is_here => {
+                let are_locked = footprint.covers(hash);
+                let new = || {
+                    let plan =
+                        Plan::new(&self.env.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
+                    Need::Keys(Box::new(Fetch { plan, keys: Fetched::default(), are_locked }))
+                };
+                // Keys that need a lock and keys that do not are fetched separately.
+                if let Need::Keys(fetch) = need.get_or_insert_with(new)
+                    && fetch.are_locked == are_locked
+                {
+                    fetch.plan.key(db, hash, key);
+                    fetch.keys.0.push(name);
+                }
+                return hash;
+            }
+            None if footprint.holds_whole_node => {}
+            None if footprint.covers(hash) || self.claim_here(footprint, hash) => footprint.add(name, None),
+            None => {
+                *need = Some(Need::WholeNode);
+                return hash;
+            }
+        }
+        if !footprint.holds_whole_node
+            && let Err(more) = self.take_image(footprint, db, hash, key, changes)
+        {
+            *need = Some(more);
+        }
+        hash
+    }
+
+    /// Saves a key's before-image if the next command may change it. If that would cost more than locking the whole
+    /// node, claims the node instead.
+    fn take_image(
+        &mut self,
+        footprint: &mut Footprint,
+        db: usize,
+        hash: KeyHash,
+        key: &[u8],
+        changes: bool,
+    ) -> Result<(), Need> {
+        let most = if self.is_alone() { UndoCost::Small } else { UndoCost::Collection };
+        let space = self.data.keyspace_with(hash.slot);
+        let known = footprint.keys.entry((db, hash.hash)).or_default();
+        known.was_read = true;
+        if changes || space.has_due(db, hash, key, footprint.now_ms) {
+            let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_whole_node(footprint) };
+            known.has_image = true;
+            footprint.images.push(image);
+        }
+        Ok(())
+    }
+}

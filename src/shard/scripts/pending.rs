@@ -1,0 +1,98 @@
+//! The scripts that are waiting or suspended on one shard, as SCRIPT KILL, FUNCTION STATS and CLIENT PAUSE see them.
+
+use std::ops::{Index, IndexMut};
+use std::time::{Duration, Instant};
+
+use slab::Slab;
+
+use super::long::Stage;
+use crate::commands::{Error, Outcome};
+use crate::resp::OwnedArgs;
+use crate::shard::limits::SCRIPT_KILLABLE_AFTER;
+use crate::shard::transactions::busy::ScriptKind;
+
+const HAS_WRITTEN: Error = Error::text(
+    "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
+);
+const FROM_PRIMARY: Error = Error::text(
+    "UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be killed.",
+);
+
+/// The state of a script that SCRIPT KILL and FUNCTION STATS see.
+pub(super) struct Status {
+    pub kind: ScriptKind,
+    /// For FUNCTION STATS; empty for an EVAL.
+    pub args: OwnedArgs,
+    /// When its attempt was first suspended; `None` while it waits to begin.
+    pub running_since: Option<Instant>,
+    pub is_from_primary: bool,
+    pub may_write: bool,
+    pub wrote: bool,
+    pub is_killed: bool,
+    pub stage: Stage,
+}
+
+impl Status {
+    /// Marks the script to end in its next turn, if it is of this kind and has not written.
+    pub fn kill(&mut self, kind: ScriptKind) -> Outcome {
+        match *self {
+            Status { is_from_primary: true, .. } => Err(FROM_PRIMARY),
+            Status { wrote: true, .. } => Err(HAS_WRITTEN),
+            Status { kind: other, .. } if other != kind => Err(other.busy()),
+            Status { .. } => {
+                self.is_killed = true;
+                Ok(())
+            }
+        }
+    }
+}
+
+/// The status of each waiting or suspended script, by index.
+#[derive(Default)]
+pub(super) struct Pending(Slab<Status>);
+
+impl Pending {
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn insert(&mut self, status: Status) -> usize {
+        self.0.insert(status)
+    }
+
+    pub fn remove(&mut self, index: usize) {
+        self.0.remove(index);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Status> {
+        self.0.iter().map(|(_, status)| status)
+    }
+
+    /// Returns this shard's long-running scripts with their running times. Briefly suspended scripts are excluded,
+    /// since any script may be one.
+    pub fn long_running(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
+        self.0.iter_mut().filter_map(|(_, status)| {
+            let running = status.running_since?.elapsed();
+            (status.stage == Stage::Busy || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
+        })
+    }
+
+    /// Returns the indexes of the scripts that were killed and have not ended yet.
+    pub fn killed(&self) -> Vec<usize> {
+        self.0.iter().filter(|(_, status)| status.is_killed).map(|(index, _)| index).collect()
+    }
+}
+
+impl Index<usize> for Pending {
+    type Output = Status;
+
+    fn index(&self, index: usize) -> &Status {
+        &self.0[index]
+    }
+}
+
+impl IndexMut<usize> for Pending {
+    fn index_mut(&mut self, index: usize) -> &mut Status {
+        &mut self.0[index]
+    }
+}
