@@ -16,7 +16,7 @@ use crate::acl::Users;
 use crate::base::memory::Uncounted;
 use crate::commands::blocking::TimeoutReply;
 use crate::commands::clients::ReplyMode;
-use crate::commands::lookup::CommandId;
+use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::replication::ReplicaCapabilities;
 use crate::net::Endpoints;
 use crate::resp::parser::Parser;
@@ -264,7 +264,7 @@ impl Client {
         now_ms: u64,
     ) -> Client {
         let is_ipv6 = ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_ipv6());
-        let about = Identity {
+        let identity = Identity {
             ends,
             unix_path,
             name: String::new(),
@@ -294,7 +294,7 @@ impl Client {
         Client {
             id,
             socket,
-            identity: about,
+            identity,
             session,
             traffic: Traffic { active_ms: now_ms, ..Traffic::default() },
             placement: Placement::default(),
@@ -343,6 +343,24 @@ impl Client {
             routing: self.routing,
             from_primary: self.session.modes.from_primary,
             heavy: self.is_heavy(),
+        }
+    }
+
+    /// Returns whether a command counts as an access to its keys.
+    #[inline]
+    pub fn touches(&self, commands: &Commands, id: CommandId) -> bool {
+        !self.session.no_touch || commands.get(id).name == "touch"
+    }
+
+    /// Ends the effect of CLIENT CACHING after a command, unless that is a CLIENT command or is inside MULTI.
+    pub fn end_caching(&mut self, commands: &Commands, id: Option<CommandId>) {
+        let Some(settings) = &mut self.tracking else { return };
+        if settings.caching
+            && !self.session.modes.in_multi
+            && !id.is_some_and(|id| commands.full_name(id).starts_with("client"))
+        {
+            settings.caching = false;
+            self.tracks = settings.tracks_reads();
         }
     }
 

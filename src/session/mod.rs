@@ -15,6 +15,7 @@ pub mod multi;
 pub mod placement;
 pub mod query_buffer;
 pub mod reply_queue;
+mod replying;
 pub mod table;
 pub mod usage;
 

@@ -54,6 +54,19 @@ impl ClientTable {
         find(&mut self.connections, socket)
     }
 
+    /// Runs `f` with mutable access to both a client and the table. Returns `None` if the client is gone.
+    #[inline]
+    pub fn with_client<R>(
+        &mut self,
+        socket: SocketId,
+        f: impl FnOnce(&mut ClientTable, &mut Client) -> R,
+    ) -> Option<R> {
+        let mut connection = self.remove(socket)?;
+        let result = f(self, &mut connection.client);
+        self.insert(connection);
+        Some(result)
+    }
+
     /// Iterates over all connections except the session of a primary's stream.
     pub fn iter(&self) -> impl Iterator<Item = &Connection> {
         let connections = self.connections.iter().flatten().map(|connection| &**connection);

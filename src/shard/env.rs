@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use super::role::{Loading, Role};
 use super::{Shard, Shared};
+use crate::acl;
 use crate::base::clock;
-use crate::commands::lookup::Commands;
+use crate::commands::lookup::{CommandId, Commands};
 use crate::config::Config;
+use crate::resp::Args;
 use crate::runtime::task::Tasks;
 use crate::runtime::{Core, ExecutorId};
 use crate::slots::SlotMap;
@@ -44,6 +46,11 @@ impl Env {
     #[inline]
     pub fn shards(&self) -> usize {
         self.slots.shard_count()
+    }
+
+    /// Describes a command for a permission check.
+    pub fn acl_request<'a>(&'a self, id: CommandId, args: &Args<'a>, database: usize) -> acl::Request<'a> {
+        acl::Request { commands: &self.commands, id, args: *args, database }
     }
 
     /// Returns this shard's executor and task spawner, or `None` if the executor is stopping.

@@ -9,8 +9,6 @@ use tracing::{info, warn};
 
 use super::in_process;
 use crate::base::memory;
-use crate::commands::Error;
-use crate::commands::clients::ReplyMode;
 use crate::config::OutputLimit;
 use crate::net::{self, Endpoints, tls};
 use crate::resp::Out;
@@ -22,6 +20,7 @@ use crate::shard::limits::{
     UNAUTHENTICATED_OUTPUT_BYTES,
 };
 use crate::shard::listeners::{self, LISTENER_IN_PROCESS, LISTENER_SHARD, LISTENER_UNIX};
+use crate::shard::mesh::backpressure;
 use crate::shard::transactions::multi::holds_tentative_reply;
 use crate::shard::{Arrival, Message, Shard, ShardIo};
 use crate::types::lazy_free;
@@ -244,7 +243,7 @@ impl Shard {
             return Disposition::Close;
         }
         if !client.paused_by.any() {
-            self.end_client(client);
+            self.clients.end(client);
         }
         Disposition::Keep
     }
@@ -252,19 +251,6 @@ impl Shard {
     /// Resumes processing a client's input after a pause.
     pub(in crate::shard) fn resume_input(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, &[]));
-    }
-
-    /// Removes one pause reason. If none remains, the client resumes in the next tick.
-    pub(in crate::shard) fn resume_client(&mut self, client: &mut Client, reason: PauseReason) {
-        if client.paused_by.has(reason) {
-            client.paused_by.remove(reason);
-            if reason.has(PauseReason::WORKING) && (client.output.held.is_some() || client.tracking.is_some()) {
-                self.after_delayed_reply(client, reason);
-            }
-            if !client.paused_by.any() {
-                self.clients.schedule(client.socket);
-            }
-        }
     }
 
     // Sending
@@ -355,7 +341,7 @@ impl Shard {
         self.clients.end_flush(to_flush);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
-        self.post_batches(io);
+        self.batches.post_all(&mut self.metrics.stats.counters, io);
         if self.moves.has_pending() {
             self.advance_moves(io);
         }
@@ -404,9 +390,7 @@ impl Shard {
             return;
         }
         for socket in self.clients.take_throttled() {
-            self.with_connection(socket, |shard, connection| {
-                shard.resume_client(&mut connection.client, PauseReason::OUTBOX)
-            });
+            self.clients.resume_socket(&self.env.commands, socket, PauseReason::OUTBOX);
         }
     }
 
@@ -472,10 +456,10 @@ impl Shard {
         if pending > OUTPUT_PAUSE_BYTES {
             client.paused_by.add(PauseReason::OUTPUT);
         } else if pending < OUTPUT_PAUSE_BYTES / 2 {
-            self.resume_client(client, PauseReason::OUTPUT);
+            self.clients.resume(&self.env.commands, client, PauseReason::OUTPUT);
         }
         if client.paused_by.has(PauseReason::OUTPUT) | (client.output.held_back != HeldBackOn::Nowhere) {
-            self.regulate_remote_commands(io, client);
+            backpressure::regulate_remote_commands(&self.env, io, client);
         }
         // Only these clients need the send's completion. The send may have started several ticks ago, with more output
         // queued since.
@@ -513,21 +497,6 @@ impl Shard {
     }
 
     // Closing
-
-    /// Stops executing a client's commands and closes it once its replies are sent. Further input is read and dropped,
-    /// because closing a socket with unread bytes would discard the last replies.
-    pub(in crate::shard) fn end_client(&mut self, client: &mut Client) {
-        client.paused_by.add(PauseReason::ENDING);
-        self.clients.mark_for_flush(client);
-    }
-
-    /// Replies with a protocol error and ends the client.
-    pub(in crate::shard) fn refuse(&mut self, client: &mut Client, error: &Error) {
-        if client.session.reply_mode == ReplyMode::On {
-            self.reply_error(client, error);
-        }
-        self.end_client(client);
-    }
 
     /// Closes a connection at once or, if its MULTI block is running, when the block has finished.
     pub(in crate::shard) fn close(&mut self, io: &mut ShardIo, socket: SocketId) {

@@ -3,22 +3,13 @@
 //! A connection is handed over once nothing is in flight: all its replies are sent and its receive has ended. Any input
 //! after the PSYNC is passed along.
 
-use crate::commands::replication::ReplicaCapabilities;
 use crate::commands::{Handler, Server};
-use crate::resp::Args;
 use crate::runtime::{REPLICATION, SocketId};
 use crate::session::client::{Client, Connection, HeldBackOn, PauseReason};
+use crate::shard::mesh::backpressure;
 use crate::shard::{Handover, Message, Shard, ShardIo};
 
 impl Shard {
-    /// Starts the handover of a client that sent PSYNC or SYNC. Its earlier commands have all been answered, and this
-    /// shard sends it no further replies.
-    pub fn hand_over(&mut self, client: &mut Client, args: &Args<'_>, capabilities: ReplicaCapabilities) {
-        client.replica_handover = Some(Box::new((args.to_owned(), capabilities)));
-        client.paused_by.add(PauseReason::LEAVING);
-        self.clients.mark_for_flush(client);
-    }
-
     /// Returns whether a client awaiting handover has no I/O in flight.
     pub(super) fn is_ready_for_handover(&self, io: &mut ShardIo, client: &Client) -> bool {
         client.replica_handover.is_some() && client.output_bytes() == 0 && !io.is_receiving(client.socket)
@@ -59,7 +50,7 @@ impl Shard {
         }
         if connection.client.output.held_back != HeldBackOn::Nowhere {
             connection.client.paused_by.remove(PauseReason::OUTPUT);
-            self.regulate_remote_commands(io, &mut connection.client);
+            backpressure::regulate_remote_commands(&self.env, io, &mut connection.client);
         }
         self.unwatch(io, &mut connection.client);
         self.stop_tracking(io, &mut connection.client);

@@ -5,6 +5,7 @@ use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::Shard;
+use crate::shard::transactions::Transactions;
 
 /// The parameters of a CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +62,13 @@ impl Pauses {
         is_held || self.by_client.is_some() || self.pending > 0
     }
 
+    /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
+    /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
+    /// a replica.
+    pub fn is_data_frozen(&self, transactions: &Transactions) -> bool {
+        self.is_paused() || transactions.locks().is_shard_exclusive()
+    }
+
     /// Makes a client wait until no pause is in force.
     pub fn hold(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::PAUSE);
@@ -86,9 +94,7 @@ impl Shard {
         self.rounds().unpark();
         self.enforce_maxmemory();
         for socket in std::mem::take(&mut self.pauses.waiting) {
-            self.with_connection(socket, |shard, connection| {
-                shard.resume_client(&mut connection.client, PauseReason::PAUSE)
-            });
+            self.clients.resume_socket(&self.env.commands, socket, PauseReason::PAUSE);
         }
     }
 
@@ -145,12 +151,5 @@ impl Shard {
             // The client that ends the pause must get through.
             Some(_) => !self.env.commands.full_name(id).starts_with("client|"),
         }
-    }
-
-    /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
-    /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
-    /// a replica.
-    pub(in crate::shard) fn is_data_frozen(&self) -> bool {
-        self.pauses.is_paused() || self.transactions.locks().is_shard_exclusive()
     }
 }

@@ -36,7 +36,7 @@ impl Shard {
             if shard.is_protected_from(&client.identity.ends) {
                 shard.metrics.stats.counters.connections_rejected += 1;
                 let text = String::from_utf8_lossy(REFUSED_PROTECTED[1..].trim_ascii_end());
-                shard.refuse(client, &Error::with(text.into_owned()));
+                shard.clients.end_with_error(&mut shard.metrics.stats, client, &Error::with(text.into_owned()));
             } else if let Some(user) = io.peer_certificate(socket).and_then(|der| shard.user_named_by(der)) {
                 // Without such a user the client may still use AUTH.
                 shard.log_in_as(client, &user);

@@ -1,23 +1,25 @@
 //! Remote execution: batches of commands that go to other shards or wait for locks, and the replies that come back.
 
+use super::backpressure;
 use super::held_back::{HeldBack, Queue, Unread};
 use crate::commands::Handler;
 use crate::journal::log::LogBlock;
 use crate::keyspace::KeyHash;
+use crate::observe::stats::Counters;
 use crate::resp::{Args, Mark, Out};
 use crate::runtime::REPLICATION;
 use crate::session::batch::{Batch, Origin, Request, Response};
-use crate::session::client::{Client, HeldBackOn, PauseReason};
+use crate::session::client::{Client, PauseReason};
 use crate::shard::data::key_changes::Author;
 use crate::shard::limits::{
-    BATCH_BYTES, BATCH_COMMANDS, HEAVY_BATCHES_WAITING, MAX_ANSWERS_IN_FLIGHT, MAX_IN_FLIGHT_BYTES,
-    MAX_PENDING_REPLIES, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES,
+    BATCH_BYTES, BATCH_COMMANDS, HEAVY_BATCHES_WAITING, MAX_ANSWERS_IN_FLIGHT, OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES,
+    SPARE_BUFFERS,
 };
 use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::pipeline::dispatch::Step;
 use crate::shard::pipeline::lookahead;
 use crate::shard::transactions::Waiter;
-use crate::shard::{Message, Notice, Shard, ShardIo};
+use crate::shard::{Message, Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
 use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
@@ -49,6 +51,31 @@ impl Batches {
     /// Returns an empty batch.
     pub(in crate::shard) fn take(&mut self) -> Box<Batch> {
         self.spare.pop().unwrap_or_default()
+    }
+
+    /// Keeps a batch for reuse.
+    pub fn recycle(&mut self, batch: Box<Batch>) {
+        if self.spare.len() < SPARE_BUFFERS
+            && let Some(batch) = batch.recycle()
+        {
+            self.spare.push(batch);
+        }
+    }
+
+    /// Sends the commands that have been gathered for one shard.
+    #[inline]
+    pub fn post(&mut self, counters: &mut Counters, io: &mut ShardIo, shard: usize) {
+        for batch in self.outgoing[shard].iter_mut().filter_map(Option::take) {
+            counters.batches_sent += 1;
+            io.post(shard, Message::Requests(batch));
+        }
+    }
+
+    /// Sends the commands that have been gathered for all shards.
+    pub fn post_all(&mut self, counters: &mut Counters, io: &mut ShardIo) {
+        for shard in 0..self.outgoing.len() {
+            self.post(counters, io, shard);
+        }
     }
 
     /// Frees half of the spare batches.
@@ -160,7 +187,7 @@ impl Shard {
             client.drop_reply(start);
         }
         self.clients.mark_for_flush(client);
-        self.resume_client(client, PauseReason::TRANSACTION);
+        self.clients.resume(&self.env.commands, client, PauseReason::TRANSACTION);
     }
 
     /// Builds the call for a batched request. Returns `None` if it is not a data command, which never happens in a
@@ -201,7 +228,7 @@ impl Shard {
         client.output.replies.add_request_bytes(batch.push(origin, call.id, args, slot));
         self.metrics.stats.counters.remote_commands_sent += 1;
         if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
-            self.post_batch(io, shard);
+            self.batches.post(&mut self.metrics.stats.counters, io, shard);
         }
         if io.outbox_len(shard) > OUTBOX_BATCHES {
             self.clients.throttle(client);
@@ -209,23 +236,11 @@ impl Shard {
         client.limit_replies();
     }
 
-    pub(in crate::shard) fn post_batch(&mut self, io: &mut ShardIo, shard: usize) {
-        for batch in self.batches.outgoing[shard].iter_mut().filter_map(Option::take) {
-            self.metrics.stats.counters.batches_sent += 1;
-            io.post(shard, Message::Requests(batch));
-        }
-    }
-
-    pub(in crate::shard) fn post_batches(&mut self, io: &mut ShardIo) {
-        for shard in 0..self.batches.outgoing.len() {
-            self.post_batch(io, shard);
-        }
-    }
-
     pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
         // Data commands check for full memory themselves.
         let may_wait = self.batches.has_held_back() || self.is_script(&batch);
-        let is_free = self.may_run_remote_commands(io) && !(may_wait && self.is_memory_full());
+        let is_free =
+            backpressure::may_run_remote_commands(&self.env, &self.gates, io) && !(may_wait && self.is_memory_full());
         let may_run = is_free && (!batch.is_heavy() || self.may_run_heavy());
         match self.batches.held_back.arrive(from, batch, may_run) {
             Some(batch) if batch.is_heavy() => drop(self.run_in_slice(io, from, batch)),
@@ -367,49 +382,6 @@ impl Shard {
         true
     }
 
-    /// Asks other shards to hold or resume a client's commands, depending on its unread output.
-    #[cold]
-    pub(in crate::shard) fn regulate_remote_commands(&mut self, io: &mut ShardIo, client: &mut Client) {
-        let unread = client.output.ready.len() + client.output.sending_bytes;
-        let kept = if !client.paused_by.has(PauseReason::OUTPUT) || client.output.replies.is_empty() {
-            HeldBackOn::Nowhere
-        } else if unread > OUTPUT_A_TURN_BYTES {
-            HeldBackOn::Everywhere
-        } else {
-            // The queued output is waiting for that reply, so its shard must keep running.
-            client.output.replies.first_awaited().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
-        };
-        let before = std::mem::replace(&mut client.output.held_back, kept);
-        let (here, socket) = (self.env.id, client.socket);
-        for shard in (0..self.env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard))
-        {
-            self.notify(
-                io,
-                shard,
-                if kept.is_on(shard) { Notice::StopsReading(socket) } else { Notice::ReadsAgain(socket) },
-            );
-        }
-    }
-
-    /// Pauses a client that sends to other shards if an outbox is full or too many of its replies are outstanding.
-    pub(in crate::shard) fn apply_backpressure(&mut self, io: &mut ShardIo, client: &mut Client) {
-        if !client.paused_by.has(PauseReason::OUTBOX) && self.is_outbox_full(io) {
-            self.clients.throttle(client);
-        }
-        client.limit_replies();
-    }
-
-    fn is_outbox_full(&self, io: &ShardIo) -> bool {
-        (0..self.env.shards()).any(|core| io.outbox_len(core) > OUTBOX_BATCHES)
-    }
-
-    /// Returns whether remote commands may run, which requires room for their keyspace events and log entries.
-    #[inline]
-    pub(in crate::shard) fn may_run_remote_commands(&self, io: &ShardIo) -> bool {
-        let publishes = self.env.config.notify_keyspace_events.any();
-        !(self.gates.log_backpressure || publishes && self.is_outbox_full(io))
-    }
-
     /// Returns whether any held-back batch could run.
     pub(in crate::shard) fn may_answer_held_back(&self, io: &ShardIo) -> bool {
         self.batches.held_back.queues().any(|queue| has_room_for_answers(io, queue))
@@ -434,7 +406,7 @@ impl Shard {
     /// Takes the next held-back batch that is due. Returns `None` under backpressure.
     fn next_held_back(&mut self, io: &ShardIo, is_due: impl Fn(&Queue) -> bool) -> Option<(usize, Box<Batch>)> {
         if !self.batches.has_held_back()
-            || self.is_outbox_full(io)
+            || backpressure::is_outbox_full(&self.env, io)
             || self.gates.log_backpressure
             || self.is_memory_full()
         {
@@ -505,7 +477,7 @@ impl Shard {
             // Normally the client's shard counts a command, but the control executor keeps no command statistics.
             self.metrics.record(call.id, &response);
             if self.metrics.slots.is_enabled() {
-                self.count_applied_for_slot(call.id, args, response.nanoseconds);
+                self.metrics.count_applied_for_slot(&self.env, call.id, args, response.nanoseconds);
             }
         }
         response
@@ -518,7 +490,7 @@ impl Shard {
         }
         if let Some(block) = &batch.block {
             self.deliver_block(io, &batch, &block.verdict);
-            return self.recycle(batch);
+            return self.batches.recycle(batch);
         }
         let mut start = Mark::default();
         for (request, response) in batch.requests.iter().zip(&batch.responses) {
@@ -533,7 +505,14 @@ impl Shard {
                 client.traffic.usage.add(response.nanoseconds);
                 if shard.metrics.observes(response.nanoseconds) {
                     let args = batch.args(request);
-                    shard.observe(client, request.command, &args, response.nanoseconds, response.reply_bytes as usize);
+                    shard.metrics.observe(
+                        &shard.env,
+                        client,
+                        request.command,
+                        &args,
+                        response.nanoseconds,
+                        response.reply_bytes as usize,
+                    );
                 }
                 shard.clients.ensure_output_buffer(client);
                 let wanted = client.output.replies.answer(
@@ -544,32 +523,10 @@ impl Shard {
                 );
                 client.output.overflowed |= response.too_large && wanted;
                 client.output.reply_needs_fsync |= response.reply_needs_fsync;
-                shard.on_remote_reply(client);
+                shard.clients.on_remote_reply(&shard.env.commands, client);
             });
         }
-        self.recycle(batch);
-    }
-
-    /// Keeps a batch for reuse.
-    pub(in crate::shard) fn recycle(&mut self, batch: Box<Batch>) {
-        if self.batches.spare.len() < crate::shard::limits::SPARE_BUFFERS
-            && let Some(batch) = batch.recycle()
-        {
-            self.batches.spare.push(batch);
-        }
-    }
-
-    /// Resumes a client that was waiting for a reply that has just arrived from another shard.
-    pub(in crate::shard) fn on_remote_reply(&mut self, client: &mut Client) {
-        self.clients.mark_for_flush(client);
-        if client.output.replies.is_empty() {
-            self.resume_client(client, PauseReason::BARRIER);
-        }
-        if client.output.replies.len() < MAX_PENDING_REPLIES / 2
-            && client.output.replies.awaited_bytes() < MAX_IN_FLIGHT_BYTES / 2
-        {
-            self.resume_client(client, PauseReason::REPLIES);
-        }
+        self.batches.recycle(batch);
     }
 }
 

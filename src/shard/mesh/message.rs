@@ -27,7 +27,7 @@ use crate::shard::rebalance::client_moves::MovedClient;
 use crate::shard::transactions::blocking::WaitRequest;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::transactions::ready_keys::{ReadyKey, Serving};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::snapshot::Chunk;
 use crate::tracking::{Reader, Settings, Tracker};
 use crate::transaction::checkout::CheckOut;
@@ -93,6 +93,16 @@ const _: () = assert!(size_of::<Message>() <= 32);
 /// Sends a request or a report to the control executor.
 pub fn send_to_control(io: &mut ShardIo, request: Control) {
     io.post(REPLICATION, Message::Control(Box::new(request)));
+}
+
+/// Sends a notice to another shard. [`Shard::notify`] also accepts this shard.
+pub fn post_notice(io: &mut ShardIo, to: ExecutorId, notice: Notice) {
+    io.post(to, Message::Notice(Box::new(notice)));
+}
+
+/// Sends a notice to every shard except this one.
+pub fn post_notice_to_others(env: &Env, io: &mut ShardIo, notice: impl Fn() -> Notice) {
+    (0..env.shards()).filter(|shard| *shard != env.id).for_each(|shard| post_notice(io, shard, notice()));
 }
 
 impl Message {
@@ -254,7 +264,7 @@ impl Shard {
         if core == self.env.id {
             self.on_notice(io, core, notice);
         } else {
-            io.post(core, Message::Notice(Box::new(notice)));
+            post_notice(io, core, notice);
         }
     }
 

@@ -1,5 +1,6 @@
 //! Communication between shards: the messages, batches of commands for other shards, and tasks that query them.
 
+pub mod backpressure;
 pub mod batches;
 pub mod held_back;
 pub mod message;

@@ -27,7 +27,9 @@ use crate::session::client::{Client, PauseReason};
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::control::Control;
 use crate::shard::data::key_changes::Author;
+use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::rebalance::client_moves::hold_moves;
+use crate::shard::rebalance::slot_moves::SlotMoves;
 use crate::shard::transactions::Work;
 use crate::shard::{Message, Shard, ShardIo, send_to_control};
 use crate::slots::SlotMap;
@@ -97,6 +99,25 @@ impl Call {
         self.here(|shard, _| if shard.gates.memory_limit && !self.locked { shard.make_room(id) } else { Ok(()) })
     }
 
+    /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
+    pub fn record(
+        &self,
+        slot_moves: &mut SlotMoves,
+        metrics: &mut Metrics,
+        id: CommandId,
+        outcome: &Result<Out, Error>,
+        started: u64,
+    ) -> u64 {
+        slot_moves.routed_calls -= usize::from(self.is_routed.get());
+        let nanoseconds = metrics.nanoseconds_since(started);
+        let result = if outcome.is_ok() { CallResult::Ok } else { CallResult::Failed };
+        metrics.stats.record_call(id.index(), nanoseconds, result);
+        if let Err(error) = outcome {
+            metrics.stats.record_error(error.message());
+        }
+        nanoseconds
+    }
+
     pub fn args(&self) -> Args<'_> {
         self.args.args()
     }
@@ -162,7 +183,9 @@ impl Call {
         let traits = self.traits;
         let answer = question(&self.core, shard, move |shard, io, answer| {
             let job = move |shard: &mut Shard, io: &mut ShardIo, locked: Outcome| {
-                let value = locked.and_then(|()| shard.check_node_state(traits)).map(|()| f(shard, io));
+                let value = locked
+                    .and_then(|()| shard.env.check_node_state(traits, shard.data.in_script))
+                    .map(|()| f(shard, io));
                 answer.send_from_shard(shard, io, value);
             };
             shard.run_locked(io, &claims, Box::new(job));
@@ -198,7 +221,7 @@ impl Call {
         let (sender, receiver) = self.core.tasks.oneshot();
         self.here(|shard, io| begin(shard, io, sender));
         let lock = receiver.await.transpose()?;
-        let allowed = self.here(|shard, _| shard.check_node_state(self.traits));
+        let allowed = self.here(|shard, _| shard.env.check_node_state(self.traits, shard.data.in_script));
         if allowed.is_err() {
             self.unlock(lock);
         }
@@ -345,12 +368,6 @@ pub async fn on_all<R: Send + 'static>(
 }
 
 impl Shard {
-    /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
-    pub(in crate::shard) fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
-        let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
-        reply.len() > self.dispatch.max_reply_bytes.saturating_sub(before)
-    }
-
     /// Runs a call's closure on this shard. In a block, expired keys are hidden but not removed: the block may have
     /// written them and is not logged yet, so replicas would see the removal before the write.
     fn run_for_call<R>(
@@ -403,7 +420,7 @@ impl Shard {
             args: args.to_owned(),
             database: client.session.database,
             proto: client.session.proto,
-            touches: self.touches(client, id),
+            touches: client.touches(&self.env.commands, id),
             applied: client.session.modes.from_primary,
             routing: client.routing,
             client_id: client.id,
@@ -426,40 +443,22 @@ impl Shard {
         });
     }
 
-    /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
-    pub(in crate::shard) fn record_call(
-        &mut self,
-        call: &Call,
-        id: CommandId,
-        outcome: &Result<Out, Error>,
-        started: u64,
-    ) -> u64 {
-        self.slot_moves.routed_calls -= usize::from(call.is_routed.get());
-        let nanoseconds = self.metrics.nanoseconds_since(started);
-        let result = if outcome.is_ok() { CallResult::Ok } else { CallResult::Failed };
-        self.metrics.stats.record_call(id.index(), nanoseconds, result);
-        if let Err(error) = outcome {
-            self.metrics.stats.record_error(error.message());
-        }
-        nanoseconds
-    }
-
     /// Writes the reply of a finished task and resumes its client.
     fn finish_call(&mut self, io: &mut ShardIo, call: &Call, id: CommandId, outcome: Result<Out, Error>, started: u64) {
         self.slot_moves.calls -= 1;
-        let nanoseconds = self.record_call(call, id, &outcome, started);
+        let nanoseconds = call.record(&mut self.slot_moves, &mut self.metrics, id, &outcome, started);
         self.with_connection(call.socket, |shard, connection| {
             let client = &mut connection.client;
             if shard.metrics.observes(nanoseconds) {
                 let reply_bytes = outcome.as_ref().map_or_else(|error| error.message().len() + "-\r\n".len(), Out::len);
-                shard.observe(client, id, &call.args(), nanoseconds, reply_bytes);
+                shard.metrics.observe(&shard.env, client, id, &call.args(), nanoseconds, reply_bytes);
             }
             let in_block = client.session.modes.in_block;
             client.output.reply_needs_fsync |= shard.gates.unsaved && shard.env.commands.get(id).may_reveal_data();
             if !client.output.muted {
                 shard.clients.ensure_output_buffer(client);
                 match &outcome {
-                    Ok(out) if shard.is_too_large(client, out) => client.output.overflowed = true,
+                    Ok(out) if shard.dispatch.is_too_large(client, out) => client.output.overflowed = true,
                     Ok(out) => client.output.ready.append(out),
                     Err(error) => Writer::new(&mut client.output.ready, client.session.proto).error(error.message()),
                 }
@@ -470,7 +469,7 @@ impl Shard {
                 shard.continue_block(io, client);
             } else {
                 client.output.muted = false;
-                shard.resume_client(client, PauseReason::TASK);
+                shard.clients.resume(&shard.env.commands, client, PauseReason::TASK);
             }
         });
     }

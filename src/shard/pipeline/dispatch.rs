@@ -8,7 +8,7 @@ use crate::base::clock;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::sort::uses_pattern_keys;
-use crate::commands::{Command, Error, Flags, Handler, Outcome, Server, keys};
+use crate::commands::{Command, Error, Flags, Handler, Server, keys};
 use crate::config::Config;
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
@@ -17,6 +17,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::session::batch::Response;
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::shard::limits::{COMMANDS_A_TURN, MAX_STRING_BYTES, OUTPUT_A_TURN_BYTES};
+use crate::shard::mesh::backpressure;
 use crate::shard::{Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
@@ -86,6 +87,12 @@ impl Dispatch {
 
     pub fn configure(&mut self, config: &Config) {
         self.max_reply_bytes = max_reply_bytes(config);
+    }
+
+    /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
+    pub fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
+        let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
+        reply.len() > self.max_reply_bytes.saturating_sub(before)
     }
 
     #[inline]
@@ -210,7 +217,11 @@ impl Shard {
                         Ok(Parsed::Incomplete) => break,
                         Ok(Parsed::Large { header }) => return (at, Stop::Large { header }),
                         Err(error) => {
-                            self.refuse(client, &Error::concat(&[b"ERR ", &error.message()]));
+                            self.clients.end_with_error(
+                                &mut self.metrics.stats,
+                                client,
+                                &Error::concat(&[b"ERR ", &error.message()]),
+                            );
                             parser.reset();
                             return (bytes.len(), Stop::Rest);
                         }
@@ -319,7 +330,7 @@ impl Shard {
                 if let Some(id) = known {
                     self.metrics.stats.record_rejected(id.index());
                 }
-                self.end_caching(client, known);
+                client.end_caching(&self.env.commands, known);
                 // As in Redis, an unknown command is reported before a missing password.
                 self.refuse_command(io, client, known, &error);
                 return Step::Done;
@@ -367,7 +378,8 @@ impl Shard {
         }
         match command.handler {
             Handler::Data(handler) => {
-                let call = Call { hash: known.hash, ..Call::of(client, id, handler, self.touches(client, id)) };
+                let call =
+                    Call { hash: known.hash, ..Call::of(client, id, handler, client.touches(&self.env.commands, id)) };
                 self.execute_data(io, client, &call, args, known.slot)
             }
             Handler::Server(server) => {
@@ -463,7 +475,7 @@ impl Shard {
         args: &Args<'_>,
     ) {
         let response = self.run_here(io, client, call, args);
-        self.record_run(client, call.id, args, &response);
+        self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response);
     }
 
     /// Runs a command on the client's shard, then the key-change hooks.
@@ -489,7 +501,7 @@ impl Shard {
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, Some((self.env.id, client.socket)));
             self.flush_deferred_pushes(client);
-            self.apply_backpressure(io, client);
+            backpressure::apply(&self.env, &mut self.clients, io, client);
         }
         if call.tracks {
             let sequence = client.output.replies.next_sequence().wrapping_sub(1);
@@ -545,59 +557,6 @@ impl Shard {
         let reply_needs_fsync = self.gates.unsaved && !applied && self.reply_needs_fsync(call, args, changed);
         let nanoseconds = self.metrics.lap();
         Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, reply_needs_fsync }
-    }
-
-    /// Records statistics for a command that ran on the client's shard, and schedules its reply for sending.
-    #[inline(always)]
-    pub(in crate::shard) fn record_run(
-        &mut self,
-        client: &mut Client,
-        id: CommandId,
-        args: &Args<'_>,
-        response: &Response,
-    ) {
-        self.metrics.record(id, response);
-        if self.metrics.observes(response.nanoseconds) {
-            self.observe(client, id, args, response.nanoseconds, response.reply_bytes as usize);
-        }
-        self.clients.mark_for_flush(client);
-    }
-
-    /// Whether a command counts as an access to its keys.
-    #[inline]
-    pub(in crate::shard) fn touches(&self, client: &Client, id: CommandId) -> bool {
-        !client.session.no_touch || self.env.commands.get(id).name == "touch"
-    }
-
-    // Replies
-
-    /// Writes the reply of a command that ran on the client's own shard. Returns false if the reply is an error.
-    pub(in crate::shard) fn reply(
-        &mut self,
-        client: &mut Client,
-        write: impl FnOnce(&mut Writer<'_>) -> Outcome,
-    ) -> bool {
-        let proto = client.session.proto;
-        let mut failure = None;
-        let run = |out: &mut Out| {
-            let start = out.end();
-            let mut writer = Writer::new(out, proto);
-            if let Err(error) = write(&mut writer) {
-                out.truncate(start);
-                Writer::new(out, proto).error(error.message());
-                failure = Some(error);
-            }
-        };
-        self.clients.write(client, run);
-        if let Some(error) = &failure {
-            self.metrics.stats.record_error(error.message());
-        }
-        failure.is_none()
-    }
-
-    pub(in crate::shard) fn reply_error(&mut self, client: &mut Client, error: &Error) {
-        let error = error.clone();
-        self.reply(client, |_| Err(error));
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::acl::Reason;
 use crate::base::clock::{self, TickRate};
 use crate::base::sys::CpuTime;
 use crate::commands::lookup::CommandId;
@@ -20,8 +21,9 @@ use crate::observe::stats::{LatencyTracking, ShardStats};
 use crate::resp::Args;
 use crate::session::batch::Response;
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
 use crate::shard::limits::{HEAT_SAMPLES, MAX_PERIODS_PER_SAMPLE, SAMPLE_PERIOD_US};
-use crate::shard::{Shard, Shared};
+use crate::shard::{Env, Shared};
 use crate::slots::slot_of;
 
 const SAMPLE_PERIOD_NANOSECONDS: i64 = SAMPLE_PERIOD_US as i64 * 1000;
@@ -194,7 +196,7 @@ impl Metrics {
         self.rate.nanoseconds(ticks, clock::ticks())
     }
 
-    /// Charges a command of this duration to the budget. If true, it must be passed to [`Shard::observe`].
+    /// Charges a command of this duration to the budget. If true, it must be passed to [`Metrics::observe`].
     #[inline]
     pub fn observes(&mut self, nanoseconds: u64) -> bool {
         self.budget_nanoseconds = self.budget_nanoseconds.wrapping_sub_unsigned(nanoseconds);
@@ -206,87 +208,117 @@ impl Metrics {
     pub fn record(&mut self, id: CommandId, response: &Response) {
         self.stats.record_call(id.index(), response.nanoseconds, response.result);
     }
-}
 
-impl Shard {
+    /// Records statistics for a command that ran on the client's shard, and schedules its reply for sending.
+    #[inline(always)]
+    pub fn record_run(
+        &mut self,
+        env: &Env,
+        clients: &mut ClientTable,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        response: &Response,
+    ) {
+        self.record(id, response);
+        if self.observes(response.nanoseconds) {
+            self.observe(env, client, id, args, response.nanoseconds, response.reply_bytes as usize);
+        }
+        clients.mark_for_flush(client);
+    }
+
     /// Feeds a finished command to the command logs, hot keys, slot statistics and latency monitor.
     #[cold]
-    pub(in crate::shard) fn observe(
+    pub fn observe(
         &mut self,
+        env: &Env,
         client: &Client,
         id: CommandId,
         args: &Args<'_>,
         nanoseconds: u64,
         reply_bytes: usize,
     ) {
-        let command = self.env.commands.get(id);
-        let sampled_us = self.metrics.renew_budget();
+        let command = env.commands.get(id);
+        let sampled_us = self.renew_budget();
         if sampled_us > 0 {
-            self.sample(client, command, args, sampled_us);
+            self.sample(env, client, command, args, sampled_us);
         }
-        if nanoseconds < self.metrics.observed_from_nanoseconds {
+        if nanoseconds < self.observed_from_nanoseconds {
             return;
         }
         let flags = command.flags;
-        let now_s = self.env.now_ms / 1000;
+        let now_s = env.now_ms / 1000;
         let (request_bytes, reply_bytes) = (args.request_bytes() as u64, reply_bytes as u64);
         let measured =
             [(Kind::Slow, nanoseconds / 1000), (Kind::LargeRequest, request_bytes), (Kind::LargeReply, reply_bytes)];
         for (kind, value) in measured {
-            let log = self.metrics.log(kind);
+            let log = self.log(kind);
             if log.should_log(value) && !flags.has(Flags::SKIP_SLOWLOG) {
                 let sender = Sender { addr: &client.address(), name: client.identity.name.as_bytes() };
                 log.push(now_s, value, &RedactedArgs::of(Some(command), args), sender);
             }
         }
         // Only part of a primary's stream passes through here, so none of it is counted.
-        if let Some(hot_keys) = &mut self.metrics.hot_keys
+        if let Some(hot_keys) = &mut self.hot_keys
             && hot_keys.is_active()
             && !client.session.modes.from_primary
         {
             hot_keys.record(command, args, Cost { nanoseconds, bytes: request_bytes + reply_bytes });
         }
-        if self.metrics.slots.is_enabled() {
+        if self.slots.is_enabled() {
             let bytes_out = if client.session.modes.from_primary { 0 } else { reply_bytes };
-            self.count_for_slot(command, args, Usage { nanoseconds, bytes_in: request_bytes, bytes_out });
+            self.count_for_slot(env, command, args, Usage { nanoseconds, bytes_in: request_bytes, bytes_out });
         }
         let event = if flags.has(Flags::FAST) { "fast-command" } else { "command" };
-        self.metrics.latency.observe(event, now_s, nanoseconds / 1_000_000);
+        self.latency.observe(event, now_s, nanoseconds / 1_000_000);
     }
 
-    fn sample(&mut self, client: &Client, command: &Command, args: &Args<'_>, sampled_us: u32) {
+    fn sample(&mut self, env: &Env, client: &Client, command: &Command, args: &Args<'_>, sampled_us: u32) {
         let Some(slot) = first_slot(command, args) else { return };
-        if self.metrics.heat.len() < HEAT_SAMPLES {
-            self.metrics.heat.push((slot, sampled_us));
+        if self.heat.len() < HEAT_SAMPLES {
+            self.heat.push((slot, sampled_us));
         }
         client.placement.sampled_us.update(|us| us.saturating_add(sampled_us));
-        client.placement.affinity.update(|affinity| affinity.with_sample(self.env.slots.shard_of(slot)));
+        client.placement.affinity.update(|affinity| affinity.with_sample(env.slots.shard_of(slot)));
+    }
+
+    /// Counts a command or login that access control has denied.
+    pub fn count_denial(&mut self, reason: Reason) {
+        let counters = &mut self.stats.counters;
+        match reason {
+            Reason::Database => counters.database_denied += 1,
+            Reason::Command => counters.command_denied += 1,
+            Reason::Key => counters.key_denied += 1,
+            Reason::Channel => counters.channel_denied += 1,
+            Reason::Auth => counters.auth_denied += 1,
+            Reason::TlsCertificate => counters.certificate_denied += 1,
+        }
     }
 
     /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command
     /// time. Slots may repeat.
     pub fn take_heat(&mut self) -> Vec<(u16, u32)> {
         // Keep the buffer, so that sampling does not allocate.
-        let heat = self.metrics.heat.clone();
-        self.metrics.heat.clear();
+        let heat = self.heat.clone();
+        self.heat.clear();
         heat
     }
 
     /// Counts a command from the primary's stream that was applied without a client.
     #[cold]
-    pub(in crate::shard) fn count_applied_for_slot(&mut self, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
+    pub fn count_applied_for_slot(&mut self, env: &Env, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
         let usage = Usage { nanoseconds, bytes_in: args.request_bytes() as u64, bytes_out: 0 };
-        self.count_for_slot(self.env.commands.get(id), args, usage);
+        self.count_for_slot(env, env.commands.get(id), args, usage);
     }
 
     /// Adds a command's usage to its slot. Replication traffic is estimated from the request size, because measuring it
     /// would slow every write.
-    fn count_for_slot(&mut self, command: &Command, args: &Args<'_>, mut usage: Usage) {
+    fn count_for_slot(&mut self, env: &Env, command: &Command, args: &Args<'_>, mut usage: Usage) {
         let Some(slot) = first_slot(command, args) else { return };
         if command.flags.has(Flags::WRITE) {
-            usage.bytes_out += usage.bytes_in * self.env.shared.replicas.load(Ordering::Relaxed) as u64;
+            usage.bytes_out += usage.bytes_in * env.shared.replicas.load(Ordering::Relaxed) as u64;
         }
-        self.metrics.slots.add(slot, usage);
+        self.slots.add(slot, usage);
     }
 }
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use crate::acl::limits::LOGGED_NAME_BYTES;
 use crate::acl::log::{Context, Log};
-use crate::acl::{Change, Denial, Reason, Request, User, Users};
+use crate::acl::{Change, Denial, User, Users};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler, Outcome, Server};
@@ -19,7 +19,7 @@ use crate::resp::Args;
 use crate::runtime::SocketId;
 use crate::session::batch::Batch;
 use crate::session::client::Client;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 
 const NOT_SELECTED: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
 
@@ -41,13 +41,26 @@ impl Access {
     pub fn user_of_script(&self, name: &str) -> Rc<User> {
         self.users.get(name.as_bytes()).cloned().unwrap_or_else(|| Rc::new(User::without_permissions(name)))
     }
+
+    /// Logs the denials of a script. `client` is its client's line in the format of CLIENT LIST.
+    pub fn log_script_denials(&mut self, config: &Config, denials: Vec<Denial>, client: &str) {
+        denials.into_iter().for_each(|denial| self.log_denial(config, denial, Context::Script, client.to_owned()));
+    }
+
+    fn log_denial(&mut self, config: &Config, denial: Denial, context: Context, client: String) {
+        self.recent.record(denial, context, client, clock::unix_us(), config.acllog_max_len as usize);
+    }
+}
+
+/// Returns whether all commands of a MULTI block are still allowed.
+pub fn allows_block(env: &Env, user: &User, batch: &Batch) -> bool {
+    batch.requests.iter().all(|queued| {
+        let request = env.acl_request(queued.command, &batch.args(queued), queued.origin.database.into());
+        user.check(&request).is_ok() && user.check_sort(&request).is_ok()
+    })
 }
 
 impl Shard {
-    pub(in crate::shard) fn acl_request<'a>(&'a self, id: CommandId, args: &Args<'a>, database: usize) -> Request<'a> {
-        Request { commands: &self.env.commands, id, args: *args, database }
-    }
-
     /// Checks that a client may run or queue a command.
     pub(in crate::shard) fn authorize(
         &mut self,
@@ -61,7 +74,7 @@ impl Shard {
             Some(multi) => (multi.database, Context::Multi),
             None => (client.session.database, Context::TopLevel),
         };
-        let request = self.acl_request(id, args, database);
+        let request = self.env.acl_request(id, args, database);
         match user.check(&request) {
             Ok(()) if context == Context::Multi => Ok(()),
             Ok(()) => user.check_sort(&request),
@@ -72,14 +85,6 @@ impl Shard {
                 Err(error)
             }
         }
-    }
-
-    /// Returns whether all commands of a MULTI block are still allowed.
-    pub(in crate::shard) fn allows_block(&self, user: &User, batch: &Batch) -> bool {
-        batch.requests.iter().all(|queued| {
-            let request = self.acl_request(queued.command, &batch.args(queued), queued.origin.database.into());
-            user.check(&request).is_ok() && user.check_sort(&request).is_ok()
-        })
     }
 
     /// Checks that EXEC may run a command that was queued for `database`.
@@ -100,7 +105,7 @@ impl Shard {
             return Err(NOT_SELECTED);
         }
         let Some(user) = client.session.restricted_user() else { return Ok(()) };
-        let request = self.acl_request(id, args, database);
+        let request = self.env.acl_request(id, args, database);
         let Err(denial) = user.check(&request) else { return user.check_sort(&request) };
         let error = denial.error_at_exec();
         client.traffic.last_command = Some(self.dispatch.exec_id);
@@ -119,35 +124,15 @@ impl Shard {
         denial: Denial,
         context: Context,
     ) {
-        self.count_denial(denial.reason);
+        self.metrics.count_denial(denial.reason);
         let client = self.client_line(io, client);
-        self.log_denial(denial, context, client);
-    }
-
-    pub(in crate::shard) fn count_denial(&mut self, reason: Reason) {
-        let counters = &mut self.metrics.stats.counters;
-        match reason {
-            Reason::Database => counters.database_denied += 1,
-            Reason::Command => counters.command_denied += 1,
-            Reason::Key => counters.key_denied += 1,
-            Reason::Channel => counters.channel_denied += 1,
-            Reason::Auth => counters.auth_denied += 1,
-            Reason::TlsCertificate => counters.certificate_denied += 1,
-        }
+        self.access.log_denial(&self.env.config, denial, context, client);
     }
 
     /// Logs the denials of a script that finished on another shard or after a delay. Its client may have disconnected.
     pub(in crate::shard) fn on_script_denials(&mut self, io: &mut ShardIo, socket: SocketId, denials: Vec<Denial>) {
         let client = self.clients.get(socket).map(|client| self.client_line(Some(io), client));
-        self.log_script_denials(denials, &client.unwrap_or_default());
-    }
-
-    pub(in crate::shard) fn log_script_denials(&mut self, denials: Vec<Denial>, client: &str) {
-        denials.into_iter().for_each(|denial| self.log_denial(denial, Context::Script, client.to_owned()));
-    }
-
-    fn log_denial(&mut self, denial: Denial, context: Context, client: String) {
-        self.access.recent.record(denial, context, client, clock::unix_us(), self.env.config.acllog_max_len as usize);
+        self.access.log_script_denials(&self.env.config, denials, &client.unwrap_or_default());
     }
 
     pub(in crate::shard) fn client_line(&self, io: Option<&mut ShardIo>, client: &Client) -> String {
@@ -172,7 +157,7 @@ impl Shard {
             clients.filter(|client| self.is_revoked(client)).map(|client| (client.id, client.socket)).collect();
         self.clients.update_users(&self.access.users);
         for (id, socket) in revoked {
-            self.with_connection(socket, |shard, connection| shard.end_client(&mut connection.client));
+            self.with_connection(socket, |shard, connection| shard.clients.end(&mut connection.client));
             if Some(id) != asking {
                 self.close(io, socket);
             }

@@ -84,7 +84,7 @@ impl Shard {
             memory_limit: self.enforces_maxmemory(),
             full: self.gates.full,
             locks: !self.transactions.locks().is_idle(),
-            guarded: self.is_guarded(),
+            guarded: self.env.is_guarded(),
             log_backpressure: self.gates.log_backpressure,
             moving: self.slot_moves.is_on(),
             cluster: self.env.config.cluster_enabled,
@@ -124,7 +124,7 @@ impl Shard {
             return step;
         }
         if self.gates.guarded
-            && let Err(error) = self.check_node_state(traits)
+            && let Err(error) = self.env.check_node_state(traits, self.data.in_script)
         {
             return self.reject(io, client, id, &error);
         }
@@ -175,7 +175,7 @@ impl Shard {
             if let Err(error) = outcome {
                 return Some(self.reject(io, client, id, &error));
             }
-            self.reply(client, |out| {
+            self.clients.reply(&mut self.metrics.stats, client, |out| {
                 out.simple("QUEUED");
                 Ok(())
             });
@@ -240,7 +240,7 @@ impl Shard {
                 client.address()
             );
         }
-        self.end_client(client);
+        self.clients.end(client);
     }
 
     /// Refuses a command before it runs.
@@ -273,9 +273,9 @@ impl Shard {
             self.forget_block(client);
             self.unwatch(io, client);
             let error = aborted_by(error);
-            return self.reply_error(client, &error);
+            return self.clients.reply_error(&mut self.metrics.stats, client, &error);
         }
-        self.reply_error(client, error);
+        self.clients.reply_error(&mut self.metrics.stats, client, error);
     }
 
     /// Checks that a command may run now, which can be long after it was sent.
@@ -290,7 +290,7 @@ impl Shard {
             return Ok(());
         }
         if self.gates.guarded && !applied {
-            self.check_node_state(CombinedFlags::of(self.env.commands.get(id)))?;
+            self.env.check_node_state(CombinedFlags::of(self.env.commands.get(id)), self.data.in_script)?;
         }
         if self.gates.memory_limit { self.make_room(id) } else { Ok(()) }
     }

@@ -17,9 +17,8 @@ use crate::config::Config;
 use crate::resp::Args;
 use crate::session::batch::Request;
 use crate::session::client::Client;
-use crate::shard::Env;
 use crate::shard::role::{Loading, Role};
-use crate::shard::{Shard, Shared};
+use crate::shard::{Env, Shard, Shared};
 
 const NO_REPLICAS: Error = Error::text("NOREPLICAS Not enough good replicas to write.");
 const READ_ONLY: Error = Error::text("READONLY You can't write against a read only replica.");
@@ -59,15 +58,6 @@ fn requires_replicas(config: &Config) -> bool {
 }
 
 impl Shard {
-    /// Returns whether the node's state could cause any command to be refused.
-    pub(in crate::shard) fn is_guarded(&self) -> bool {
-        self.env.role.is_replica()
-            || self.env.loading != Loading::No
-            || requires_replicas(&self.env.config)
-            || DiskTrouble::of(&self.env.shared).is_some()
-            || self.env.shared.long_scripts.busy_kind().is_some()
-    }
-
     /// Returns the traits to check for a client's command. For EXEC, these combine all commands of the block.
     pub(in crate::shard) fn traits(
         &mut self,
@@ -82,28 +72,40 @@ impl Shard {
             _ => self.scripts.traits(command, args),
         }
     }
+}
 
-    /// Checks that the node's state allows commands with these traits to run or be queued.
+impl Env {
+    /// Returns whether the node's state could cause any command to be refused.
+    pub fn is_guarded(&self) -> bool {
+        self.role.is_replica()
+            || self.loading != Loading::No
+            || requires_replicas(&self.config)
+            || DiskTrouble::of(&self.shared).is_some()
+            || self.shared.long_scripts.busy_kind().is_some()
+    }
+
+    /// Checks that the node's state allows commands with these traits to run or be queued. `in_script` says whether a
+    /// script calls them.
     #[inline(never)]
-    pub(in crate::shard) fn check_node_state(&self, traits: CombinedFlags) -> Outcome {
+    pub fn check_node_state(&self, traits: CombinedFlags, in_script: bool) -> Outcome {
         let (has, lacks) = (traits.flags(), traits.lacking());
         let writes = has.has(Flags::WRITE);
-        if writes && self.env.role == Role::Primary {
+        if writes && self.role == Role::Primary {
             self.disk_trouble()?;
             // The calls of a script are checked in `may_call`, which exempts the busy script itself.
-            if !self.data.in_script {
-                self.env.shared.long_scripts.check_writes(self.env.role)?;
+            if !in_script {
+                self.shared.long_scripts.check_writes(self.role)?;
             }
         }
-        match self.env.role {
+        match self.role {
             Role::Primary if writes && !self.has_good_replicas() => return Err(NO_REPLICAS),
-            Role::Replica { .. } if writes && self.env.config.replica_read_only => return Err(READ_ONLY),
+            Role::Replica { .. } if writes && self.config.replica_read_only => return Err(READ_ONLY),
             Role::Replica { .. } if self.refuses_stale_data() && lacks.has(Flags::STALE) => {
                 return Err(PRIMARY_DOWN);
             }
             Role::Primary | Role::Replica { .. } | Role::Restoring => {}
         }
-        match self.env.loading {
+        match self.loading {
             Loading::Blocking if lacks.has(Flags::LOADING) => Err(LOADING),
             Loading::Async if has.has(Flags::NO_ASYNC_LOADING) => Err(LOADING),
             Loading::No | Loading::Blocking | Loading::Async => Ok(()),
@@ -111,13 +113,13 @@ impl Shard {
     }
 
     /// Returns whether this is a disconnected replica that must not serve stale data.
-    pub(in crate::shard) fn refuses_stale_data(&self) -> bool {
-        self.env.role == (Role::Replica { link_up: false }) && !self.env.config.replica_serve_stale_data
+    pub fn refuses_stale_data(&self) -> bool {
+        self.role == (Role::Replica { link_up: false }) && !self.config.replica_serve_stale_data
     }
 
     /// Fails with MISCONF if the node cannot persist writes.
-    pub(in crate::shard) fn disk_trouble(&self) -> Outcome {
-        match DiskTrouble::of(&self.env.shared) {
+    pub fn disk_trouble(&self) -> Outcome {
+        match DiskTrouble::of(&self.shared) {
             None => Ok(()),
             Some(DiskTrouble::Snapshot) => Err(NO_SNAPSHOT),
             Some(DiskTrouble::AppendOnly) => Err(NO_APPEND),
@@ -125,8 +127,8 @@ impl Shard {
     }
 
     fn has_good_replicas(&self) -> bool {
-        let wanted = self.env.config.min_replicas_to_write as usize;
-        !requires_replicas(&self.env.config) || self.env.shared.good_replicas.load(Ordering::Relaxed) >= wanted
+        let wanted = self.config.min_replicas_to_write as usize;
+        !requires_replicas(&self.config) || self.shared.good_replicas.load(Ordering::Relaxed) >= wanted
     }
 }
 

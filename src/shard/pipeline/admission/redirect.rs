@@ -3,10 +3,11 @@
 
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags};
+use crate::config::PrimaryAddress;
 use crate::session::client::Client;
 use crate::shard::pipeline::dispatch::Step;
 use crate::shard::replication::role::Role;
-use crate::shard::{Hold, Shard, ShardIo};
+use crate::shard::{Env, Hold, Shard, ShardIo};
 
 impl Shard {
     /// Redirects a command that has just arrived. Returns `None` if this node should serve it.
@@ -20,7 +21,7 @@ impl Shard {
         if !matches!(self.env.role, Role::Replica { .. }) {
             return None;
         }
-        let error = self.redirect_error(client, flags)?;
+        let error = redirect_error(&self.env, self.replication.primary.as_ref(), client, flags)?;
         if self.pauses.is_held_for(Hold::Failover) {
             // The other node may not be the primary yet, and would send the client back.
             self.pauses.hold(client);
@@ -44,18 +45,18 @@ impl Shard {
         self.metrics.stats.record_rejected(id.index());
         self.forget_block(client);
         self.unwatch(io, client);
-        self.reply_error(client, error);
+        self.clients.reply_error(&mut self.metrics.stats, client, error);
         Step::Done
     }
+}
 
-    /// Returns the REDIRECT error for a command with these flags, if it gets one. Only for a node that is, or is
-    /// becoming, a replica.
-    pub(in crate::shard) fn redirect_error(&self, client: &Client, flags: Flags) -> Option<Error> {
-        let needs_primary = flags.has(Flags::WRITE) || flags.has(Flags::READONLY) && !client.session.read_only;
-        if !client.identity.follows_redirects || !needs_primary || self.gates.cluster {
-            return None;
-        }
-        let primary = self.replication.primary.as_ref().or(self.env.config.replicaof.as_ref())?;
-        Some(Error::with(format!("REDIRECT {}:{}", primary.host, primary.port)))
+/// Returns the REDIRECT error for a command with these flags, if it gets one. Only for a node that is, or is
+/// becoming, a replica. `primary` is the primary that it follows, if that is known.
+pub fn redirect_error(env: &Env, primary: Option<&PrimaryAddress>, client: &Client, flags: Flags) -> Option<Error> {
+    let needs_primary = flags.has(Flags::WRITE) || flags.has(Flags::READONLY) && !client.session.read_only;
+    if !client.identity.follows_redirects || !needs_primary || env.config.cluster_enabled {
+        return None;
     }
+    let primary = primary.or(env.config.replicaof.as_ref())?;
+    Some(Error::with(format!("REDIRECT {}:{}", primary.host, primary.port)))
 }

@@ -1,0 +1,113 @@
+//! Writing a command's reply, and what follows it: resuming, ending or handing over the client.
+
+use super::client::{Client, PauseReason};
+use super::limits::{MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES};
+use super::table::ClientTable;
+use crate::commands::clients::ReplyMode;
+use crate::commands::lookup::Commands;
+use crate::commands::replication::ReplicaCapabilities;
+use crate::commands::{Error, Outcome};
+use crate::observe::stats::ShardStats;
+use crate::resp::{Args, Out, Writer};
+use crate::runtime::SocketId;
+
+impl ClientTable {
+    /// Writes the reply of a command that ran on the client's own shard. Returns false if the reply is an error.
+    pub fn reply(
+        &mut self,
+        stats: &mut ShardStats,
+        client: &mut Client,
+        write: impl FnOnce(&mut Writer<'_>) -> Outcome,
+    ) -> bool {
+        let proto = client.session.proto;
+        let mut failure = None;
+        let run = |out: &mut Out| {
+            let start = out.end();
+            let mut writer = Writer::new(out, proto);
+            if let Err(error) = write(&mut writer) {
+                out.truncate(start);
+                Writer::new(out, proto).error(error.message());
+                failure = Some(error);
+            }
+        };
+        self.write(client, run);
+        if let Some(error) = &failure {
+            stats.record_error(error.message());
+        }
+        failure.is_none()
+    }
+
+    pub fn reply_error(&mut self, stats: &mut ShardStats, client: &mut Client, error: &Error) {
+        let error = error.clone();
+        self.reply(stats, client, |_| Err(error));
+    }
+
+    /// Removes one pause reason. If none remains, the client resumes in the next tick.
+    #[inline]
+    pub fn resume(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
+        if client.paused_by.has(reason) {
+            client.paused_by.remove(reason);
+            if reason.has(PauseReason::WORKING) && (client.output.held.is_some() || client.tracking.is_some()) {
+                self.after_delayed_reply(commands, client, reason);
+            }
+            if !client.paused_by.any() {
+                self.schedule(client.socket);
+            }
+        }
+    }
+
+    /// Removes one pause reason of a client in the table, unless it has disconnected.
+    pub fn resume_socket(&mut self, commands: &Commands, socket: SocketId, reason: PauseReason) {
+        self.with_client(socket, |clients, client| clients.resume(commands, client, reason));
+    }
+
+    /// Finishes a command that replied from a task or a transaction: releases the pushes that were held for its reply,
+    /// and ends CLIENT CACHING.
+    pub fn after_delayed_reply(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
+        if let Some(held) = client.output.held.take() {
+            self.ensure_output_buffer(client);
+            client.output.ready.append(&held);
+        }
+        client.output.replies.skip_sequence();
+        // After a MULTI block, the client's last command is EXEC, not the last queued command.
+        let id = if reason.has(PauseReason::TRANSACTION) { None } else { client.traffic.last_command };
+        client.end_caching(commands, id);
+    }
+
+    /// Resumes a client that was waiting for a reply that has just arrived from another shard.
+    #[inline]
+    pub fn on_remote_reply(&mut self, commands: &Commands, client: &mut Client) {
+        self.mark_for_flush(client);
+        if client.output.replies.is_empty() {
+            self.resume(commands, client, PauseReason::BARRIER);
+        }
+        if client.output.replies.len() < MAX_PENDING_REPLIES / 2
+            && client.output.replies.awaited_bytes() < MAX_IN_FLIGHT_BYTES / 2
+        {
+            self.resume(commands, client, PauseReason::REPLIES);
+        }
+    }
+
+    /// Stops executing a client's commands and closes it once its replies are sent. Further input is read and dropped,
+    /// because closing a socket with unread bytes would discard the last replies.
+    pub fn end(&mut self, client: &mut Client) {
+        client.paused_by.add(PauseReason::ENDING);
+        self.mark_for_flush(client);
+    }
+
+    /// Replies with an error, unless replies are muted, and ends the client.
+    pub fn end_with_error(&mut self, stats: &mut ShardStats, client: &mut Client, error: &Error) {
+        if client.session.reply_mode == ReplyMode::On {
+            self.reply_error(stats, client, error);
+        }
+        self.end(client);
+    }
+
+    /// Starts the handover of a client that sent PSYNC or SYNC. Its earlier commands have all been answered, and this
+    /// shard sends it no further replies.
+    pub fn hand_over(&mut self, client: &mut Client, args: &Args<'_>, capabilities: ReplicaCapabilities) {
+        client.replica_handover = Some(Box::new((args.to_owned(), capabilities)));
+        client.paused_by.add(PauseReason::LEAVING);
+        self.mark_for_flush(client);
+    }
+}

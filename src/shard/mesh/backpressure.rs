@@ -1,0 +1,50 @@
+//! Backpressure between shards: pauses clients while an outbox is full, and makes other shards hold back the commands
+//! of a client that is not reading its replies.
+
+use crate::session::client::{Client, HeldBackOn, PauseReason};
+use crate::session::table::ClientTable;
+use crate::shard::limits::{OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES};
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::{Env, Notice, ShardIo, post_notice};
+
+/// Pauses a client that sends to other shards if an outbox is full or too many of its replies are outstanding.
+pub fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo, client: &mut Client) {
+    if !client.paused_by.has(PauseReason::OUTBOX) && is_outbox_full(env, io) {
+        clients.throttle(client);
+    }
+    client.limit_replies();
+}
+
+pub(super) fn is_outbox_full(env: &Env, io: &ShardIo) -> bool {
+    (0..env.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES)
+}
+
+/// Returns whether remote commands may run, which requires room for their keyspace events and log entries.
+#[inline]
+pub fn may_run_remote_commands(env: &Env, gates: &Gates, io: &ShardIo) -> bool {
+    let publishes = env.config.notify_keyspace_events.any();
+    !(gates.log_backpressure || publishes && is_outbox_full(env, io))
+}
+
+/// Asks other shards to hold or resume a client's commands, depending on its unread output.
+#[cold]
+pub fn regulate_remote_commands(env: &Env, io: &mut ShardIo, client: &mut Client) {
+    let unread = client.output.ready.len() + client.output.sending_bytes;
+    let kept = if !client.paused_by.has(PauseReason::OUTPUT) || client.output.replies.is_empty() {
+        HeldBackOn::Nowhere
+    } else if unread > OUTPUT_A_TURN_BYTES {
+        HeldBackOn::Everywhere
+    } else {
+        // The queued output is waiting for that reply, so its shard must keep running.
+        client.output.replies.first_awaited().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
+    };
+    let before = std::mem::replace(&mut client.output.held_back, kept);
+    let (here, socket) = (env.id, client.socket);
+    for shard in (0..env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard)) {
+        post_notice(
+            io,
+            shard,
+            if kept.is_on(shard) { Notice::StopsReading(socket) } else { Notice::ReadsAgain(socket) },
+        );
+    }
+}
