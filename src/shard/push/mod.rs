@@ -1,5 +1,86 @@
 //! Messages that a client receives without a request: Pub/Sub, invalidations and MONITOR lines.
+//!
+//! Each kind has its own part. This file connects the parts to the shard's gates, keys and clients.
 
+mod deprecated;
 pub mod monitor;
 pub mod pubsub;
+#[cfg(test)]
+mod tests;
 pub mod tracking;
+
+use self::pubsub::Publisher;
+use self::tracking::Invalidator;
+use super::data::key_changes::Author;
+use super::limits::{TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
+use super::pipeline::call::Call;
+use super::{Shard, ShardIo};
+use crate::resp::Args;
+use crate::tracking::Reader;
+use crate::transaction::checkout::CheckOut;
+
+impl Shard {
+    /// Borrows the parts that publishing needs.
+    #[inline]
+    pub(super) fn publisher(&mut self) -> Publisher<'_> {
+        let Shard { pubsub, env, clients, metrics, .. } = self;
+        Publisher { pubsub, env, clients, slot_stats: &mut metrics.slots }
+    }
+
+    /// Borrows the parts that sending invalidations needs.
+    #[inline]
+    pub(super) fn invalidator(&mut self) -> Invalidator<'_> {
+        Invalidator { tracking: &mut self.caching, env: &self.env, clients: &mut self.clients }
+    }
+
+    /// Posts the messages published in this tick to the cluster bus and the other shards.
+    pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
+        self.post_to_bus(io);
+        self.pubsub.post(io);
+    }
+
+    /// Records that a tracking client has read a command's keys.
+    #[cold]
+    pub(super) fn remember_reads(&mut self, io: &mut ShardIo, call: &Call, args: &Args<'_>, reader: Reader) {
+        if self.caching.remember_reads(&self.env, &mut self.data, io, call, args, reader) {
+            self.on_tracking_table_grown();
+        }
+    }
+
+    /// Turns on change recording and enforces the size limit after the tracking table has grown.
+    pub(super) fn on_tracking_table_grown(&mut self) {
+        if !self.data.keyspace.changes.is_recording() {
+            self.set_gates();
+        }
+        self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
+    }
+
+    /// Shrinks the table gradually after its limit was lowered, and stops change recording once it is empty. Runs ten
+    /// times per second.
+    pub(super) fn maintain_tracking_table(&mut self) {
+        if !self.caching.table.is_empty() {
+            self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
+        } else if self.data.keyspace.changes.is_recording() {
+            self.set_gates();
+        }
+    }
+
+    /// Sends the readers of tracked keys along with a check-out, so that the borrower can invalidate them.
+    #[cold]
+    pub(super) fn lend_readers(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
+        // The readers of a key that has just expired are notified here, and must not be notified again.
+        if !self.data.keyspace.changes.is_empty() {
+            self.process_key_changes(io, None);
+        }
+        self.caching.lend_readers(checkout);
+    }
+
+    /// Invalidates the borrowed keys that have changed since the last call.
+    #[inline]
+    pub(super) fn invalidate_borrowed(&mut self, author: Option<Author>) {
+        if let Some(mut changes) = self.data.take_borrowed_changes() {
+            self.invalidator().invalidate_borrowed_in(&mut changes, author);
+            self.data.borrowed().changes = changes;
+        }
+    }
+}

@@ -2,6 +2,7 @@
 //!
 //! Each shard knows every shard's number of monitors. While there are none, a command pays one branch.
 
+use super::pubsub::PubSub;
 use crate::base::clock;
 use crate::commands::Error;
 use crate::commands::clients::ReplyMode;
@@ -11,8 +12,10 @@ use crate::observe::monitor::{self, Source};
 use crate::resp::{Args, Out, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
 use crate::shard::limits::OUTPUT_PAUSE_BYTES;
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::mesh::backpressure;
+use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 
 /// The node's MONITOR clients.
 #[derive(Default)]
@@ -24,17 +27,93 @@ pub(in crate::shard) struct Monitors {
 }
 
 impl Monitors {
-    pub(in crate::shard) fn set_shards(&mut self, shards: usize) {
+    pub fn set_shards(&mut self, shards: usize) {
         self.everywhere.resize(shards, 0);
     }
 
     /// Returns whether any shard has a monitor.
-    pub(in crate::shard) fn any(&self) -> bool {
+    pub fn any(&self) -> bool {
         self.everywhere.iter().any(|count| *count > 0)
+    }
+
+    /// Puts a client into MONITOR mode. Returns false if it already was.
+    pub fn add(&mut self, client: &mut Client) -> bool {
+        let is_new = !std::mem::replace(&mut client.monitor, true);
+        if is_new {
+            self.here.push(client.socket);
+        }
+        is_new
+    }
+
+    /// Ends a client's MONITOR mode. Returns whether it was on.
+    pub fn remove(&mut self, client: &mut Client) -> bool {
+        let was_on = std::mem::take(&mut client.monitor);
+        if was_on {
+            self.here.retain(|socket| *socket != client.socket);
+        }
+        was_on
+    }
+
+    /// Returns the number of monitors on this shard.
+    pub fn count(&self) -> usize {
+        self.here.len()
+    }
+
+    /// Records the number of monitors that a shard has announced.
+    pub fn set_count(&mut self, shard: usize, count: usize) {
+        self.everywhere[shard] = count;
+    }
+
+    /// Sends a line to the monitors on all shards.
+    pub fn send(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, io: &mut ShardIo, line: &Out) {
+        for shard in (0..env.shards()).filter(|shard| self.everywhere[*shard] > 0) {
+            if shard == env.id {
+                self.show(env, clients, pubsub, line);
+            } else {
+                post_notice(io, shard, Notice::MonitorLine(Out::from(line.buf.clone())));
+            }
+        }
+    }
+
+    /// Writes a line to this shard's monitors. The running client is absent from the connection table and gets its own
+    /// line separately.
+    pub fn show(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, line: &Out) {
+        for &socket in &self.here {
+            clients.with_client(socket, |clients, client| write_monitor_line(env, clients, pubsub, client, line));
+        }
+    }
+}
+
+/// Formats a command as MONITOR shows it.
+pub fn monitor_line(env: &Env, database: usize, source: Source<'_>, id: CommandId, args: &Args<'_>) -> Out {
+    let mut line = Out::default();
+    let shown = RedactedArgs::of(Some(env.commands.get(id)), args);
+    monitor::write_line(&mut line.buf, clock::unix_us(), database, source, &shown);
+    line
+}
+
+/// Writes a line to one monitor. CLIENT REPLY silences these lines like replies.
+fn write_monitor_line(env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, client: &mut Client, line: &Out) {
+    if client.output.muted || client.session.reply_mode != ReplyMode::On {
+        return;
+    }
+    if client.session.modes.in_block && client.block.running.is_none() {
+        // The monitor's own block is running, so the line must follow the reply to EXEC.
+        return pubsub.defer_for(client, line);
+    }
+    clients.ensure_output_buffer(client);
+    // A slow monitor cannot pause the clients that it watches, so its output always has a limit.
+    let limit = match env.config.client_output_buffer_limit.normal.hard_bytes {
+        0 => OUTPUT_PAUSE_BYTES as u64,
+        limit => limit,
+    };
+    if client.push(line, limit) {
+        clients.flush_later([client.socket]);
     }
 }
 
 impl Shard {
+    /// Runs MONITOR.
     pub(in crate::shard) fn start_monitor(
         &mut self,
         io: &mut ShardIo,
@@ -46,8 +125,7 @@ impl Shard {
             let refused = Error::text("ERR MONITOR isn't allowed for DENY BLOCKING client");
             return self.answer(client, id, args, |_, _, _| Err(refused));
         }
-        if !std::mem::replace(&mut client.monitor, true) {
-            self.monitors.here.push(client.socket);
+        if self.monitors.add(client) {
             self.announce_monitors(io);
         }
         self.answer(client, id, args, |_, client, out| {
@@ -58,21 +136,15 @@ impl Shard {
 
     /// Ends a client's MONITOR mode, if it is on.
     pub(in crate::shard) fn stop_monitor(&mut self, io: &mut ShardIo, client: &mut Client) {
-        if std::mem::take(&mut client.monitor) {
-            self.monitors.here.retain(|socket| *socket != client.socket);
+        if self.monitors.remove(client) {
             self.announce_monitors(io);
         }
     }
 
     /// Sends this shard's number of monitors to every shard.
     pub(in crate::shard) fn announce_monitors(&mut self, io: &mut ShardIo) {
-        let count = self.monitors.here.len();
+        let count = self.monitors.count();
         self.notify_all(io, || Notice::Monitors(count));
-    }
-
-    pub(in crate::shard) fn set_monitor_count(&mut self, core: usize, count: usize) {
-        self.monitors.everywhere[core] = count;
-        self.set_gates();
     }
 
     /// Sends a command to the monitors on all shards.
@@ -88,61 +160,11 @@ impl Shard {
             Some(path) => Source::Unix(path),
             None => Source::Tcp(&address),
         };
-        let line = self.monitor_line(client.session.database, source, id, args);
+        let line = monitor_line(&self.env, client.session.database, source, id, args);
         if client.monitor {
-            self.write_monitor_line(client, &line);
+            write_monitor_line(&self.env, &mut self.clients, &mut self.pubsub, client, &line);
         }
-        self.send_to_monitors(io, &line);
-        self.apply_backpressure(io, client);
-    }
-
-    pub(in crate::shard) fn monitor_line(
-        &self,
-        database: usize,
-        source: Source<'_>,
-        id: CommandId,
-        args: &Args<'_>,
-    ) -> Out {
-        let mut line = Out::default();
-        let shown = RedactedArgs::of(Some(self.env.commands.get(id)), args);
-        monitor::write_line(&mut line.buf, clock::unix_us(), database, source, &shown);
-        line
-    }
-
-    pub(in crate::shard) fn send_to_monitors(&mut self, io: &mut ShardIo, line: &Out) {
-        for shard in 0..self.env.shards() {
-            if self.monitors.everywhere[shard] > 0 {
-                self.notify(io, shard, Notice::MonitorLine(Out::from(line.buf.clone())));
-            }
-        }
-    }
-
-    /// Writes a line to this shard's monitors. The running client is absent from the connection table and gets its own
-    /// line separately.
-    pub(in crate::shard) fn show_to_monitors(&mut self, line: &Out) {
-        for at in 0..self.monitors.here.len() {
-            let socket = self.monitors.here[at];
-            self.with_connection(socket, |shard, connection| shard.write_monitor_line(&mut connection.client, line));
-        }
-    }
-
-    /// Writes a line to one monitor. CLIENT REPLY silences these lines like replies.
-    fn write_monitor_line(&mut self, client: &mut Client, line: &Out) {
-        if client.output.muted || client.session.reply_mode != ReplyMode::On {
-            return;
-        }
-        if client.session.modes.in_block && client.block.running.is_none() {
-            // The monitor's own block is running, so the line must follow the reply to EXEC.
-            return self.pubsub.defer_for(client, line);
-        }
-        self.clients.ensure_output_buffer(client);
-        // A slow monitor cannot pause the clients that it watches, so its output always has a limit.
-        let limit = match self.env.config.client_output_buffer_limit.normal.hard_bytes {
-            0 => OUTPUT_PAUSE_BYTES as u64,
-            limit => limit,
-        };
-        if client.push(line, limit) {
-            self.clients.flush_later([client.socket]);
-        }
+        self.monitors.send(&self.env, &mut self.clients, &mut self.pubsub, io, &line);
+        backpressure::apply(&self.env, &mut self.clients, io, client);
     }
 }

@@ -8,21 +8,24 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::clients::{kill_links, links};
+use super::client_info::links;
+use super::clients::kill_links;
+use super::sentinel::is_sentinel;
 use crate::acl::limits::{MAX_GENERATED_BITS, MAX_USERS};
-use crate::acl::{Change, Compiler, DEFAULT_USER, User, file};
+use crate::acl::{Change, Compiler, DEFAULT_USER, User, Users, file};
 use crate::base::clock;
 use crate::base::random::random_hex_digits;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
 use crate::commands::{Acl, Error, Outcome, clipped};
+use crate::config::Config;
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::client::Client;
-use crate::shard::Shard;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all};
 use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::server::reconfigure;
 use crate::shard::server::reconfigure::with_config_lock;
+use crate::shard::{Env, Shard};
 
 const DEFAULT_LOG_ENTRIES: i64 = 10;
 const DEFAULT_GENERATED_BITS: i64 = 256;
@@ -42,74 +45,78 @@ impl Shard {
             "save" => self.start_call(client, id, args, save),
             "log" => self.start_call(client, id, args, log),
             name => self.answer(client, id, args, |shard, client, out| {
-                shard.acl_query(client, name, args, &mut Writer::new(out, client.session.proto))
+                query(&shard.env, &shard.access.users, client, name, args, &mut Writer::new(out, client.session.proto))
             }),
         }
     }
-
-    /// Answers the subcommands that only read this shard's copy of the users.
-    fn acl_query(&self, client: &Client, name: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
-        let users = &self.access.users;
-        match (name, args.len()) {
-            ("whoami", _) => match client.session.user() {
-                Some(user) => out.bulk_str(user.name()),
-                None => out.null(),
-            },
-            ("getuser", _) => match users.get(args.get(2)) {
-                Some(user) => user.write(out),
-                None => out.null(),
-            },
-            ("users", _) => write_list(out, users.iter().map(User::name)),
-            ("list", _) => write_list(out, users.iter().map(User::describe)),
-            ("cat", 2) => write_list(out, Acl::ALL.names()),
-            ("cat", 3) => {
-                let unknown = || Error::concat(&[b"ERR Unknown category '", clipped(args.get(2)), b"'"]);
-                let category = Acl::by_name(args.get(2)).ok_or_else(unknown)?;
-                write_list(out, self.env.commands.in_category(category).map(|id| self.env.commands.full_name(id)));
-            }
-            ("genpass", 2 | 3) => out.bulk_str(&generate_password(args.opt(2))?),
-            ("dryrun", _) => self.dry_run(client, args, out)?,
-            _ => return Err(Error::subcommand_syntax(args)),
-        }
-        Ok(())
-    }
-
-    fn dry_run(&self, client: &Client, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
-        let not_found =
-            |what: &[u8], at: usize| Error::concat(&[b"ERR ", what, b" '", clipped(args.get(at)), b"' not found"]);
-        let user = self.access.users.get(args.get(2)).ok_or_else(|| not_found(b"User", 2))?;
-        let mut command = OwnedArgs::default();
-        (3..args.len()).for_each(|index| command.push_from(args, index));
-        let command = command.args();
-        let id = self.env.commands.lookup(&command).ok_or_else(|| not_found(b"Command", 3))?;
-        self.env.commands.check(id, &command)?;
-        match user.check(&self.acl_request(id, &command, client.session.database)) {
-            Ok(()) => out.ok(),
-            Err(denial) => out.bulk(&denial.explain()),
-        }
-        Ok(())
-    }
-
-    fn acl_compiler(&self) -> Compiler<'_> {
-        Compiler { commands: &self.env.commands, config: &self.env.config }
-    }
-
-    fn acl_file(&self) -> Result<&Path, Error> {
-        if self.env.config.aclfile.is_empty() { Err(NO_FILE) } else { Ok(Path::new(&self.env.config.aclfile)) }
-    }
 }
+
+/// Answers the subcommands that only read this shard's copy of the users.
+fn query(env: &Env, users: &Users, client: &Client, name: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    match (name, args.len()) {
+        ("whoami", _) => match client.session.user() {
+            Some(user) => out.bulk_str(user.name()),
+            None => out.null(),
+        },
+        ("getuser", _) => match users.get(args.get(2)) {
+            Some(user) => user.write(out),
+            None => out.null(),
+        },
+        ("users", _) => write_list(out, users.iter().map(User::name)),
+        ("list", _) => write_list(out, users.iter().map(User::describe)),
+        ("cat", 2) => write_list(out, Acl::ALL.names()),
+        ("cat", 3) => {
+            let unknown = || Error::concat(&[b"ERR Unknown category '", clipped(args.get(2)), b"'"]);
+            let category = Acl::by_name(args.get(2)).ok_or_else(unknown)?;
+            write_list(out, env.commands.in_category(category).map(|id| env.commands.full_name(id)));
+        }
+        ("genpass", 2 | 3) => out.bulk_str(&generate_password(args.opt(2))?),
+        ("dryrun", _) => dry_run(env, users, client, args, out)?,
+        _ => return Err(Error::subcommand_syntax(args)),
+    }
+    Ok(())
+}
+
+fn dry_run(env: &Env, users: &Users, client: &Client, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    let not_found =
+        |what: &[u8], at: usize| Error::concat(&[b"ERR ", what, b" '", clipped(args.get(at)), b"' not found"]);
+    let user = users.get(args.get(2)).ok_or_else(|| not_found(b"User", 2))?;
+    let mut command = OwnedArgs::default();
+    (3..args.len()).for_each(|index| command.push_from(args, index));
+    let command = command.args();
+    let id = env.commands.lookup(&command).ok_or_else(|| not_found(b"Command", 3))?;
+    env.commands.check(id, &command)?;
+    match user.check(&env.acl_request(id, &command, client.session.database)) {
+        Ok(()) => out.ok(),
+        Err(denial) => out.bulk(&denial.explain()),
+    }
+    Ok(())
+}
+
+fn acl_file(config: &Config) -> Result<&Path, Error> {
+    if config.aclfile.is_empty() { Err(NO_FILE) } else { Ok(Path::new(&config.aclfile)) }
+}
+
+/// Derives a change from the current users and a command's arguments.
+type Plan = fn(&Users, Compiler<'_>, &Args<'_>) -> Result<Change, Error>;
 
 /// Applies the change that `plan` derives from the current users, under the configuration lock. Returns the number of
 /// users removed.
-async fn change(call: &Call, plan: fn(&Shard, &Args<'_>) -> Result<Change, Error>) -> Result<usize, Error> {
+async fn change(call: &Call, plan: Plan) -> Result<usize, Error> {
     let (args, asking) = (call.args.clone(), call.client_id);
     let made = with_config_lock(&call.core, move |core| async move {
-        let change = Arc::new(core.with(|shard, _| plan(shard, &args.args()))?);
+        let change = core.with(|shard, _| {
+            let compiler = Compiler { commands: &shard.env.commands, config: &shard.env.config };
+            plan(&shard.access.users, compiler, &args.args()).map(Arc::new)
+        })?;
         let removed = change.removed.clone();
         let _hold = hold_moves(&core).await;
         on_all(&core, move |shard, io| shard.change_users(io, &change, Some(asking))).await;
         // A Sentinel rewrites its own file from the control executor's copy of the configuration.
-        if let Some(config) = core.with(|shard, _| shard.is_sentinel().then(|| reconfigure::with_users(shard))) {
+        let for_sentinel = core.with(|shard, _| {
+            is_sentinel(&shard.env.config).then(|| reconfigure::with_users(&shard.env.config, &shard.access.users))
+        });
+        if let Some(config) = for_sentinel {
             reconfigure::broadcast_config(&core, config).await;
         }
         Ok::<_, Error>(removed)
@@ -123,8 +130,7 @@ async fn change(call: &Call, plan: fn(&Shard, &Args<'_>) -> Result<Change, Error
 }
 
 async fn set_user(call: Rc<Call>) -> Result<Out, Error> {
-    let changed = change(&call, |shard, args| {
-        let (users, compiler) = (&shard.access.users, shard.acl_compiler());
+    let changed = change(&call, |users, compiler, args| {
         let old = match users.get(args.get(2)) {
             Some(user) => Ok(User::clone(user)),
             None if users.iter().len() >= MAX_USERS => Err(format!("There can be at most {MAX_USERS} users")),
@@ -138,9 +144,9 @@ async fn set_user(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 async fn delete_users(call: Rc<Call>) -> Result<Out, Error> {
-    let changed = change(&call, |shard, args| {
-        let users = args.iter_from(2).filter_map(|name| shard.access.users.get(name));
-        let names: BTreeSet<String> = users.map(|user| user.name().to_owned()).collect();
+    let changed = change(&call, |users, _, args| {
+        let named = args.iter_from(2).filter_map(|name| users.get(name));
+        let names: BTreeSet<String> = named.map(|user| user.name().to_owned()).collect();
         if names.contains(DEFAULT_USER) {
             return Err(Error::text("ERR The 'default' user cannot be removed"));
         }
@@ -151,14 +157,14 @@ async fn delete_users(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 async fn load(call: Rc<Call>) -> Result<Out, Error> {
-    let changed = change(&call, |shard, _| {
-        shard.acl_file()?;
-        let declared = file::load(shard.acl_compiler()).map_err(|error| {
+    let changed = change(&call, |users, compiler, _| {
+        acl_file(compiler.config)?;
+        let declared = file::load(compiler).map_err(|error| {
             Error::with(format!(
                 "ERR {error}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
             ))
         })?;
-        let names = shard.access.users.iter().map(User::name);
+        let names = users.iter().map(User::name);
         let removed = names.filter(|name| !declared.contains_key(*name)).map(str::to_owned).collect();
         Ok(Change { set: declared.into_values().collect(), removed })
     });
@@ -168,7 +174,7 @@ async fn load(call: Rc<Call>) -> Result<Out, Error> {
 
 async fn save(call: Rc<Call>) -> Result<Out, Error> {
     let saved = call.on(0, |shard, _| {
-        file::save(&shard.access.users, shard.acl_file()?).map_err(|error| {
+        file::save(&shard.access.users, acl_file(&shard.env.config)?).map_err(|error| {
             warn!("Writing ACL file for ACL SAVE: {error}");
             NOT_SAVED
         })

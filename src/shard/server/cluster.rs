@@ -14,7 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::observe::cluster_view::{ClusterView, ShardNode};
 use crate::resp::{Args, Out};
 use crate::session::Routing;
-use crate::shard::Shard;
+use crate::shard::Env;
 use crate::shard::cluster::{NOT_ENABLED, await_removal, drop_slots, flush_slot};
 use crate::shard::control::{ClusterCommand, ClusterControl, Control};
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
@@ -147,8 +147,8 @@ fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {
 }
 
 async fn viewer(call: &Call) -> Viewer {
-    let ((core, socket), uses_tls) = (call.sender, call.routing.has(Routing::TLS));
-    let viewer = call.on(core, move |shard, _| {
+    let ((home, socket), uses_tls) = (call.sender, call.routing.has(Routing::TLS));
+    let viewer = call.on(home, move |shard, _| {
         let local = shard.clients.get(socket).and_then(|client| client.identity.ends.local);
         Viewer { uses_tls, local_ip: local.map(|local| local.ip().to_canonical()) }
     });
@@ -157,7 +157,7 @@ async fn viewer(call: &Call) -> Viewer {
 
 async fn describe_shards_as_nodes(call: &Call, name: &str) -> Result<Out, Error> {
     let local_ip = viewer(call).await.local_ip;
-    let view = call.here(|shard, _| shard.cluster_view(local_ip));
+    let view = call.here(|shard, _| cluster_view(&shard.env, local_ip));
     build_reply(call.proto, |out| {
         match name {
             "slots" => view.write_slots(out),
@@ -171,20 +171,18 @@ async fn describe_shards_as_nodes(call: &Call, name: &str) -> Result<Out, Error>
     })
 }
 
-impl Shard {
-    fn cluster_view(&self, local_ip: Option<IpAddr>) -> ClusterView {
-        let announced = &self.env.config.cluster_announce_ip;
-        let host = if announced.is_empty() {
-            local_ip.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
-        } else {
-            announced.clone()
-        };
-        let nodes = (0..self.env.shards()).map(|shard| ShardNode {
-            id: self.env.shared.of(shard).node_id.clone(),
-            // Start-up and CONFIG SET reject a base that leaves no port.
-            port: self.env.config.core_port(shard as u32).unwrap_or(0),
-            slots: self.env.slots.range_of(shard),
-        });
-        ClusterView::of_shards(host, nodes.collect(), self.env.id, 0)
-    }
+fn cluster_view(env: &Env, local_ip: Option<IpAddr>) -> ClusterView {
+    let announced = &env.config.cluster_announce_ip;
+    let host = if announced.is_empty() {
+        local_ip.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
+    } else {
+        announced.clone()
+    };
+    let nodes = (0..env.shards()).map(|shard| ShardNode {
+        id: env.shared.of(shard).node_id.clone(),
+        // Start-up and CONFIG SET reject a base that leaves no port.
+        port: env.config.core_port(shard as u32).unwrap_or(0),
+        slots: env.slots.range_of(shard),
+    });
+    ClusterView::of_shards(host, nodes.collect(), env.id, 0)
 }

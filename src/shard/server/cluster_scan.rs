@@ -13,13 +13,14 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 
 use super::keys::{ScanOptions, scan_range, write_page};
+use super::session::mode;
 use crate::commands::Error;
 use crate::commands::identity::Mode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::slot;
 use crate::keyspace::{cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out};
-use crate::shard::Shard;
+use crate::shard::Env;
 use crate::shard::mesh::tasks::Call;
 use crate::slots::{SLOTS, slot_of, slot_of_pattern};
 use crate::types::numbers::parse_u64;
@@ -41,7 +42,7 @@ static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
 pub async fn cluster_scan(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let (mode, fingerprint) = call.here(|shard, _| (shard.mode(), shard.scan_fingerprint()));
+    let (mode, fingerprint) = call.here(|shard, _| (mode(&shard.env.config), scan_fingerprint(&shard.env)));
     if mode != Mode::Cluster {
         return Err(crate::shard::cluster::NOT_ENABLED);
     }
@@ -119,12 +120,10 @@ fn cursor(position: u64, fingerprint: &str) -> String {
     }
 }
 
-impl Shard {
-    /// Returns the fingerprint of this process, since positions depend on its hash seed. It is longer than Valkey's six
-    /// characters, so the two never collide.
-    fn scan_fingerprint(&self) -> String {
-        self.env.shared.run_id.chars().take(10).collect()
-    }
+/// Returns the fingerprint of this process, since positions depend on its hash seed. It is longer than Valkey's six
+/// characters, so the two never collide.
+fn scan_fingerprint(env: &Env) -> String {
+    env.shared.run_id.chars().take(10).collect()
 }
 
 #[cfg(test)]

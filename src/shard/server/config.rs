@@ -10,7 +10,7 @@ use crate::commands::lookup::CommandId;
 use crate::config::{self, Config, Origin};
 use crate::resp::Out;
 use crate::session::client::Client;
-use crate::shard::Shard;
+use crate::session::table::ClientTable;
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, ask_control, build_reply};
 use crate::shard::server::reconfigure;
@@ -64,26 +64,24 @@ async fn set(call: &Call) -> Result<(), Error> {
         let _ = sync_log(call).await;
     }
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
-    let origin = call.here(|shard, _| shard.origin_of(call.client_id));
+    let origin = call.here(|shard, _| origin_of(&shard.clients, call.client_id));
     reconfigure::set(&call.core, pairs, origin).await.map_err(Error::with)?;
     if names("dir") { sync_log(call).await } else { Ok(()) }
 }
 
-impl Shard {
-    /// Returns whether a client is local or remote.
-    pub(super) fn origin_of(&self, client_id: u64) -> Origin {
-        let client = self.clients.iter().map(|connection| &connection.client).find(|client| client.id == client_id);
-        match client {
-            Some(client) if is_local(client) => Origin::Local,
-            _ => Origin::Remote,
-        }
+/// Returns whether a client is local or remote.
+fn origin_of(clients: &ClientTable, client_id: u64) -> Origin {
+    let client = clients.iter().map(|connection| &connection.client).find(|client| client.id == client_id);
+    match client {
+        Some(client) if is_local(client) => Origin::Local,
+        _ => Origin::Remote,
     }
+}
 
-    /// Whether a client may call DEBUG.
-    pub(in crate::shard) fn may_debug(&self, client: &Client) -> bool {
-        let origin = if is_local(client) { Origin::Local } else { Origin::Remote };
-        Config::permits(self.env.config.enable_debug_command, origin)
-    }
+/// Returns whether a client may call DEBUG.
+pub fn may_debug(config: &Config, client: &Client) -> bool {
+    let origin = if is_local(client) { Origin::Local } else { Origin::Remote };
+    Config::permits(config.enable_debug_command, origin)
 }
 
 fn is_local(client: &Client) -> bool {

@@ -10,12 +10,12 @@ use super::cluster::ask_cluster_state_machine;
 use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
-use crate::keyspace::ExpiryMode;
-use crate::keyspace::{Expiry, NewStr, Next};
+use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next};
 use crate::observe::digest::{self, Digest};
 use crate::resp::{Args, Out, Proto};
-use crate::shard::Shard;
+use crate::shard::Env;
 use crate::shard::control::{ClusterControl, Control};
+use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask, ask_control, build_reply};
 use crate::shard::rebalance::slot_moves::{Need, move_slots};
 use crate::shard::send_to_control;
@@ -155,8 +155,15 @@ async fn object(call: &Call) -> Result<Out, Error> {
     let key = call.args().get(2).to_vec();
     let owner = call.slots().shard_of_key(&key);
     let database = call.database;
-    let found =
-        call.on_locked(owner, Claims::all(Mode::Shared), move |shard, _| shard.describe_object(database, &key)).await;
+    let found = call
+        .on_locked(owner, Claims::all(Mode::Shared), move |shard, _| {
+            // As in Redis, an expired key that has not been removed yet is shown.
+            shard.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
+            let text = describe_object(&shard.env, &mut shard.data, database, &key);
+            shard.reset_expiry_mode();
+            text
+        })
+        .await;
     let text = found?.ok_or(Error::NoSuchKey)?;
     build_reply(call.proto, |out| {
         out.simple(&text);
@@ -203,8 +210,11 @@ async fn value_digests(call: &Call) -> Result<Out, Error> {
     let mut digests = Vec::new();
     for key in keys {
         let owner = slots.shard_of_key(&key);
-        let digest =
-            call.on_locked(owner, Claims::all(Mode::Shared), move |shard, _| shard.value_digest(database, &key)).await;
+        let digest = call
+            .on_locked(owner, Claims::all(Mode::Shared), move |shard, _| {
+                value_digest(&shard.env, &mut shard.data, database, &key)
+            })
+            .await;
         digests.push(digest?);
     }
     build_reply(call.proto, |out| {
@@ -218,7 +228,7 @@ async fn value_digests(call: &Call) -> Result<Out, Error> {
 
 async fn whole_digest(call: &Call) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Shared).await?;
-    let parts = call.on_all(|shard, _| shard.database_digests()).await;
+    let parts = call.on_all(|shard, _| database_digests(&shard.env, &shard.data.keyspace)).await;
     call.unlock(lock);
     let mut databases: BTreeMap<u32, Digest> = BTreeMap::new();
     for (database, part) in parts.iter().flatten() {
@@ -231,7 +241,7 @@ async fn whole_digest(call: &Call) -> Result<Out, Error> {
 }
 
 async fn jmap(call: &Call) -> Result<Out, Error> {
-    let lines = call.on_all(|shard, _| shard.table_map()).await;
+    let lines = call.on_all(|shard, _| table_map(&shard.env, &shard.data.keyspace)).await;
     build_reply(call.proto, |out| {
         out.verbatim(&lines.concat());
         Ok(())
@@ -264,7 +274,8 @@ async fn populate(call: &Call) -> Result<Out, Error> {
     let step = (POPULATE_BYTES_PER_TURN / key_bytes).clamp(1, POPULATE_KEYS_PER_TURN);
     for from in (0..count).step_by(step) {
         let (numbers, prefix) = (from..count.min(from + step), prefix.clone());
-        call.on_all(move |shard, _| shard.populate(database, numbers.clone(), &prefix, size)).await;
+        call.on_all(move |shard, _| create_keys(&shard.env, &mut shard.data, database, numbers.clone(), &prefix, size))
+            .await;
         call.core.tasks.turn().await;
     }
     call.unlock(lock);
@@ -333,88 +344,76 @@ async fn set_active_expire(call: &Call) -> Result<Out, Error> {
     call.ok()
 }
 
-impl Shard {
-    /// Creates the keys that belong to this shard and do not exist yet.
-    fn populate(&mut self, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
-        let slots = self.data.keyspace.slots().clone();
-        let mut view = self.data.view(database, self.env.now_ms, false);
-        for number in numbers {
-            let digits = number.to_string();
-            let key = [prefix, b":", digits.as_bytes()].concat();
-            if slots.contains(slots::slot_of(&key)) && view.kind(&key).is_none() {
-                let mut value = format!("value:{digits}").into_bytes();
-                if size > 0 {
-                    value.resize(size, 0);
-                }
-                view.set_string(&key, NewStr::Copy(&value), Expiry::None);
+/// Creates the keys that belong to this shard and do not exist yet.
+fn create_keys(env: &Env, data: &mut Data, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
+    let slots = data.keyspace.slots().clone();
+    let mut view = data.view(database, env.now_ms, false);
+    for number in numbers {
+        let digits = number.to_string();
+        let key = [prefix, b":", digits.as_bytes()].concat();
+        if slots.contains(slots::slot_of(&key)) && view.kind(&key).is_none() {
+            let mut value = format!("value:{digits}").into_bytes();
+            if size > 0 {
+                value.resize(size, 0);
             }
+            view.set_string(&key, NewStr::Copy(&value), Expiry::None);
         }
     }
+}
 
-    fn describe_object(&mut self, database: usize, key: &[u8]) -> Option<String> {
-        // As in Redis, an expired key that has not been removed yet is shown.
-        self.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
-        let meta = self.data.view(database, self.env.now_ms, false).meta(key);
-        self.reset_expiry_mode();
-        let meta = meta?;
-        let idle_s = meta.idle_ms / 1000;
-        Some(format!(
-            "Value at:{:#x} refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{idle_s}",
-            meta.bytes,
-            meta.encoding,
-            meta.bytes,
-            (self.env.now_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
-        ))
-    }
+fn describe_object(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Option<String> {
+    let meta = data.view(database, env.now_ms, false).meta(key)?;
+    let idle_s = meta.idle_ms / 1000;
+    Some(format!(
+        "Value at:{:#x} refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{idle_s}",
+        meta.bytes,
+        meta.encoding,
+        meta.bytes,
+        (env.now_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
+    ))
+}
 
-    fn value_digest(&mut self, database: usize, key: &[u8]) -> Digest {
-        let mut view = self.data.view(database, self.env.now_ms, false);
-        let expires = view.expire_at_ms(key).flatten().into();
-        view.value(key).map_or_else(Digest::default, |value| digest::value_digest(value, expires))
-    }
+fn value_digest(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Digest {
+    let mut view = data.view(database, env.now_ms, false);
+    let expires = view.expire_at_ms(key).flatten().into();
+    view.value(key).map_or_else(Digest::default, |value| digest::value_digest(value, expires))
+}
 
-    /// Returns the combined digest of this shard's keys for each non-empty database.
-    fn database_digests(&self) -> Vec<(u32, Digest)> {
-        let mut digests = Vec::new();
-        for database in 0..self.data.keyspace.databases() {
-            let mut joined = Digest::default();
-            let mut any = false;
-            let mut cursor = 0;
-            loop {
-                let next = self.data.keyspace.for_each_from(
-                    database,
-                    cursor,
-                    usize::MAX,
-                    self.env.now_ms,
-                    |key, value, expiry| {
-                        any = true;
-                        joined.join(&digest::key_digest(key, value, expiry.into()));
-                    },
-                );
-                match next {
-                    Next::At(at) => cursor = at,
-                    Next::End => break,
-                }
-            }
-            if any {
-                digests.push((database as u32, joined));
+/// Returns the combined digest of this shard's keys for each non-empty database.
+fn database_digests(env: &Env, keyspace: &Keyspace) -> Vec<(u32, Digest)> {
+    let mut digests = Vec::new();
+    for database in 0..keyspace.databases() {
+        let mut joined = Digest::default();
+        let mut any = false;
+        let mut cursor = 0;
+        loop {
+            let next = keyspace.for_each_from(database, cursor, usize::MAX, env.now_ms, |key, value, expiry| {
+                any = true;
+                joined.join(&digest::key_digest(key, value, expiry.into()));
+            });
+            match next {
+                Next::At(at) => cursor = at,
+                Next::End => break,
             }
         }
-        digests
+        if any {
+            digests.push((database as u32, joined));
+        }
     }
+    digests
+}
 
-    fn table_map(&self) -> String {
-        (0..self.data.keyspace.databases())
-            .filter(|database| self.data.keyspace.len(*database) > 0)
-            .map(|database| {
-                format!(
-                    "shard{}:db{database}:keys={},segments={},table_bytes={}\n",
-                    self.env.id,
-                    self.data.keyspace.len(database),
-                    self.data.keyspace.segments(database),
-                    self.data.keyspace.overhead_bytes(database)
-                )
-            })
-            .collect()
-    }
+fn table_map(env: &Env, keyspace: &Keyspace) -> String {
+    (0..keyspace.databases())
+        .filter(|database| keyspace.len(*database) > 0)
+        .map(|database| {
+            format!(
+                "shard{}:db{database}:keys={},segments={},table_bytes={}\n",
+                env.id,
+                keyspace.len(database),
+                keyspace.segments(database),
+                keyspace.overhead_bytes(database)
+            )
+        })
+        .collect()
 }

@@ -3,6 +3,7 @@
 use std::hash::RandomState;
 use std::rc::Rc;
 
+use super::session::mode;
 use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::commands::lookup::CommandId;
@@ -16,7 +17,7 @@ use crate::shard::pipeline::metrics::read_times;
 use crate::shard::server::reconfigure::with_config_lock;
 
 pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
-    let (name, mode) = call.here(|shard, _| (shard.env.commands.get(id).name, shard.mode()));
+    let (name, mode) = call.here(|shard, _| (shard.env.commands.get(id).name, mode(&shard.env.config)));
     match name {
         "start" => {
             let options = Options::parse(&call.args(), mode);

@@ -3,11 +3,12 @@
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
+use super::session::mode;
 use super::{replication, sentinel};
 use crate::base::{clock, memory, sys};
 use crate::commands::Error;
 use crate::commands::identity::Mode;
-use crate::commands::lookup::CommandId;
+use crate::commands::lookup::{CommandId, Commands};
 use crate::config::Config;
 use crate::observe::info::BalanceInfo;
 use crate::observe::info::{
@@ -17,12 +18,12 @@ use crate::observe::info::{
 use crate::observe::memory::{self as memory_report, DbOverhead, MemoryInfo, ThreadAllocations};
 use crate::observe::replication::{LinkState, Status};
 use crate::observe::stats::ShardStats;
-use crate::pubsub::Kind;
+use crate::pubsub::{Kind, Registry};
 use crate::resp::Out;
 use crate::runtime::DriverKind;
 use crate::session::client::{Connection, PauseReason};
 use crate::shard::mesh::tasks::{Call, build_reply};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 
 /// The statistics that one shard reports.
 struct Report {
@@ -76,12 +77,12 @@ pub async fn memory(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
         call.on_all(|shard, _| shard.compact_memory()).await;
         return call.ok();
     }
-    let figures = gather(&call).await?.memory;
+    let stats = gather(&call).await?.memory;
     build_reply(call.proto, |out| {
         match name {
-            "stats" => memory_report::write_stats(out, &figures),
-            "doctor" => out.verbatim(&memory_report::doctor(&figures)),
-            "malloc-stats" => out.verbatim(&memory_report::malloc_stats(&figures, &threads())),
+            "stats" => memory_report::write_stats(out, &stats),
+            "doctor" => out.verbatim(&memory_report::doctor(&stats)),
+            "malloc-stats" => out.verbatim(&memory_report::malloc_stats(&stats, &threads())),
             _ => return Err(Error::Syntax),
         }
         Ok(())
@@ -95,15 +96,13 @@ async fn gather(call: &Call) -> Result<NodeInfo, Error> {
     let used = memory::used_bytes() as u64;
     let status = replication::status(call).await?;
     let reports = call.on_all_clients(|shard, io| shard.report(io)).await;
-    Ok(call.here(|shard, io| shard.node_info(io.driver(), used, &reports, status)))
+    Ok(call.here(|shard, io| {
+        node_info(&shard.env, &shard.pubsub.registry, shard.caching.prefix_count(), io.driver(), used, &reports, status)
+    }))
 }
 
 impl Shard {
-    /// Returns the full command names, indexed by id.
-    pub(super) fn command_names(&self) -> Vec<String> {
-        (0..self.env.commands.count()).map(|id| self.env.commands.full_name(CommandId(id as u16)).to_owned()).collect()
-    }
-
+    /// Collects this shard's statistics from its parts.
     fn report(&mut self, io: &mut ShardIo) -> Report {
         let now_ms = self.env.now_ms;
         let above_limit = self.sample_time_above_limit();
@@ -144,7 +143,7 @@ impl Shard {
             snapshot: self.snapshot_info(),
             last_snapshot_s: self.last_snapshot_s(),
             subscribers: self.pubsub.registry.clients(),
-            tracking_clients: self.caching.clients,
+            tracking_clients: self.caching.client_count(),
             tracked_keys: self.caching.table.keys(),
             tracked_items: self.caching.table.items(),
             migrate_links: self.migrate_pool.open_links(),
@@ -177,174 +176,187 @@ impl Shard {
         }
         report
     }
+}
 
-    fn node_info(&self, driver: DriverKind, used: u64, reports: &[Report], status: Status) -> NodeInfo {
-        let mut stats = ShardStats::new(self.env.commands.count());
-        for report in reports {
-            stats.merge(&report.stats);
-        }
-        let total = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
-        let config: &Config = &self.env.config;
-        NodeInfo {
-            server: ServerInfo {
-                shutdown_in_milliseconds: status.shutdown_in.map(|time| time.as_millis() as u64),
-                ..self.server_info(driver)
-            },
-            clients: ClientsInfo {
-                cluster_connections: status.bus_links as u64,
-                // As in Redis, a primary is a client of its replica.
-                connected: total(|report| report.clients as u64) + u64::from(has_primary(&status)),
-                maxclients: config.maxclients.into(),
-                pubsub: total(|report| report.subscribers as u64),
-                recent_max_input_buffer: reports.iter().map(|report| report.max_input).max().unwrap_or(0),
-                recent_max_output_buffer: reports.iter().map(|report| report.max_output).max().unwrap_or(0),
-                tracking: total(|report| report.tracking_clients as u64),
-                watching: total(|report| report.watching as u64),
-                watched_keys: total(|report| report.watched_keys as u64),
-                blocked: total(|report| report.blocked as u64),
-                in_timeout_table: total(|report| report.with_timeout as u64),
-                blocking_keys: total(|report| report.blocking_keys as u64),
-                blocking_keys_on_nokey: total(|report| report.blocking_keys_on_nokey as u64),
-            },
-            memory: self.memory_info(used, reports, &status),
-            persistence: PersistenceInfo {
-                changes_since_last_save: total(|report| report.changes)
-                    .saturating_sub(self.env.shared.saved_changes.load(Ordering::Relaxed)),
-                last_save_time: self.env.shared.last_save_s.load(Ordering::Relaxed),
-                snapshot: reports.iter().filter_map(|report| report.snapshot).reduce(SnapshotInfo::merge),
-                last_snapshot_s: reports.iter().filter_map(|report| report.last_snapshot_s).max(),
-            },
-            gauges: StatGauges {
-                journal_pending_bytes: self.env.shared.sequencer.unmerged_bytes() as u64,
-                expired_stale_percent: total(|report| report.stale_basis_points) as f64 / 100.0 / reports.len() as f64,
-                pubsub_channels: self.pubsub.registry.names(Kind::Channel).len() as u64,
-                pubsub_patterns: self.pubsub.registry.names(Kind::Pattern).len() as u64,
-                pubsub_shard_channels: self.pubsub.registry.names(Kind::ShardChannel).len() as u64,
-                replica_expiring_keys: total(|report| report.own_expiries as u64),
-                migrate_links: total(|report| report.migrate_links as u64),
-                tracking_keys: total(|report| report.tracked_keys as u64),
-                tracking_items: total(|report| report.tracked_items as u64),
-                // Every shard knows all prefixes.
-                tracking_prefixes: self.caching.prefixes.len() as u64,
-                eviction_exceeded_ms: total(|report| report.above_limit_ms),
-            },
-            replication: self.replication_info(status),
-            cpu: cpu_info(),
-            command_names: self.command_names(),
-            latency_percentiles: config.latency_tracking_info_percentiles.clone(),
-            databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
-            active_shards: self.env.shared.active_shards(),
-            balance: BalanceInfo {
-                slot_map: self.env.slots.to_string(),
-                ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()
-            },
-            shards: reports.iter().map(shard_info).collect(),
-            sentinel: None,
-            stats,
-        }
+/// Combines the reports. The subscriptions and the number of tracked `prefixes` are the same on every shard.
+fn node_info(
+    env: &Env,
+    registry: &Registry,
+    prefixes: usize,
+    driver: DriverKind,
+    used: u64,
+    reports: &[Report],
+    status: Status,
+) -> NodeInfo {
+    let mut stats = ShardStats::new(env.commands.count());
+    for report in reports {
+        stats.merge(&report.stats);
     }
-
-    fn replication_info(&self, status: Status) -> ReplicationInfo {
-        let config: &Config = &self.env.config;
-        let counts = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
-        ReplicationInfo {
-            good_replicas: counts.then(|| self.env.shared.good_replicas.load(Ordering::Relaxed) as u64),
-            priority: config.replica_priority,
-            read_only: config.replica_read_only,
-            announced: config.replica_announced,
-            backlog_size: config.repl_backlog_size,
-            status,
-        }
+    let total = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
+    let config: &Config = &env.config;
+    NodeInfo {
+        server: ServerInfo {
+            shutdown_in_milliseconds: status.shutdown_in.map(|time| time.as_millis() as u64),
+            ..server_info(env, driver)
+        },
+        clients: ClientsInfo {
+            cluster_connections: status.bus_links as u64,
+            // As in Redis, a primary is a client of its replica.
+            connected: total(|report| report.clients as u64) + u64::from(has_primary(&status)),
+            maxclients: config.maxclients.into(),
+            pubsub: total(|report| report.subscribers as u64),
+            recent_max_input_buffer: reports.iter().map(|report| report.max_input).max().unwrap_or(0),
+            recent_max_output_buffer: reports.iter().map(|report| report.max_output).max().unwrap_or(0),
+            tracking: total(|report| report.tracking_clients as u64),
+            watching: total(|report| report.watching as u64),
+            watched_keys: total(|report| report.watched_keys as u64),
+            blocked: total(|report| report.blocked as u64),
+            in_timeout_table: total(|report| report.with_timeout as u64),
+            blocking_keys: total(|report| report.blocking_keys as u64),
+            blocking_keys_on_nokey: total(|report| report.blocking_keys_on_nokey as u64),
+        },
+        memory: memory_info(env, used, reports, &status),
+        persistence: PersistenceInfo {
+            changes_since_last_save: total(|report| report.changes)
+                .saturating_sub(env.shared.saved_changes.load(Ordering::Relaxed)),
+            last_save_time: env.shared.last_save_s.load(Ordering::Relaxed),
+            snapshot: reports.iter().filter_map(|report| report.snapshot).reduce(SnapshotInfo::merge),
+            last_snapshot_s: reports.iter().filter_map(|report| report.last_snapshot_s).max(),
+        },
+        gauges: StatGauges {
+            journal_pending_bytes: env.shared.sequencer.unmerged_bytes() as u64,
+            expired_stale_percent: total(|report| report.stale_basis_points) as f64 / 100.0 / reports.len() as f64,
+            pubsub_channels: registry.names(Kind::Channel).len() as u64,
+            pubsub_patterns: registry.names(Kind::Pattern).len() as u64,
+            pubsub_shard_channels: registry.names(Kind::ShardChannel).len() as u64,
+            replica_expiring_keys: total(|report| report.own_expiries as u64),
+            migrate_links: total(|report| report.migrate_links as u64),
+            tracking_keys: total(|report| report.tracked_keys as u64),
+            tracking_items: total(|report| report.tracked_items as u64),
+            tracking_prefixes: prefixes as u64,
+            eviction_exceeded_ms: total(|report| report.above_limit_ms),
+        },
+        replication: replication_info(env, status),
+        cpu: cpu_info(),
+        command_names: command_names(&env.commands),
+        latency_percentiles: config.latency_tracking_info_percentiles.clone(),
+        databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
+        active_shards: env.shared.active_shards(),
+        balance: BalanceInfo {
+            slot_map: env.slots.to_string(),
+            ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()
+        },
+        shards: reports.iter().map(shard_info).collect(),
+        sentinel: None,
+        stats,
     }
+}
 
-    fn server_info(&self, driver: DriverKind) -> ServerInfo {
-        let config: &Config = &self.env.config;
-        let now_us = clock::unix_us();
-        let hz = u64::from(config.hz.clamp(1, 500));
-        let mut listeners = Vec::new();
-        for (name, port) in config.ports() {
-            let bind = config.bind.iter().map(ToString::to_string).collect();
-            listeners.push(Listener { name: name.into(), bind, port: Some(port) });
-        }
-        if !config.unixsocket.is_empty() {
-            listeners.push(Listener {
-                name: "unix".into(),
-                bind: vec![config.unixsocket.display().to_string()],
-                port: None,
-            });
-        }
-        ServerInfo {
-            basalt_version: env!("CARGO_PKG_VERSION").into(),
-            mode: self.mode(),
-            os: sys::operating_system(),
-            monotonic_clock: if cfg!(target_arch = "x86_64") { "X86 TSC" } else { "POSIX clock_gettime" }.into(),
-            io_driver: driver.name(),
-            process_id: std::process::id(),
-            supervised: config.supervised.name().into(),
-            run_id: self.env.shared.run_id.clone(),
-            tcp_port: config.main_port(),
-            certificates: config.tls.as_ref().map(|tls| tls.certificates().clone()),
-            time_us: now_us,
-            uptime_seconds: self.env.shared.started.elapsed().as_secs(),
-            hz,
-            configured_hz: config.hz.into(),
-            lru_clock: (now_us / 1_000_000) as u32 & 0x00ff_ffff,
-            executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
-            availability_zone: config.availability_zone.clone(),
-            config_file: config.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
-            listeners,
-            ..ServerInfo::default()
-        }
+fn replication_info(env: &Env, status: Status) -> ReplicationInfo {
+    let config: &Config = &env.config;
+    let counts = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
+    ReplicationInfo {
+        good_replicas: counts.then(|| env.shared.good_replicas.load(Ordering::Relaxed) as u64),
+        priority: config.replica_priority,
+        read_only: config.replica_read_only,
+        announced: config.replica_announced,
+        backlog_size: config.repl_backlog_size,
+        status,
     }
+}
 
-    fn memory_info(&self, used: u64, reports: &[Report], status: &Status) -> MemoryInfo {
-        let rss = memory::resident_bytes().unwrap_or(0) as u64;
-        let mut databases: Vec<DbOverhead> = Vec::new();
-        for part in reports.iter().flat_map(|report| &report.overhead) {
-            match databases.iter_mut().find(|known| known.db == part.db) {
-                Some(known) => {
-                    known.table_bytes += part.table_bytes;
-                    known.expires_bytes += part.expires_bytes;
-                }
-                None => databases.push(*part),
+fn server_info(env: &Env, driver: DriverKind) -> ServerInfo {
+    let config: &Config = &env.config;
+    let now_us = clock::unix_us();
+    let hz = u64::from(config.hz.clamp(1, 500));
+    let mut listeners = Vec::new();
+    for (name, port) in config.ports() {
+        let bind = config.bind.iter().map(ToString::to_string).collect();
+        listeners.push(Listener { name: name.into(), bind, port: Some(port) });
+    }
+    if !config.unixsocket.is_empty() {
+        listeners.push(Listener {
+            name: "unix".into(),
+            bind: vec![config.unixsocket.display().to_string()],
+            port: None,
+        });
+    }
+    ServerInfo {
+        basalt_version: env!("CARGO_PKG_VERSION").into(),
+        mode: mode(config),
+        os: sys::operating_system(),
+        monotonic_clock: if cfg!(target_arch = "x86_64") { "X86 TSC" } else { "POSIX clock_gettime" }.into(),
+        io_driver: driver.name(),
+        process_id: std::process::id(),
+        supervised: config.supervised.name().into(),
+        run_id: env.shared.run_id.clone(),
+        tcp_port: config.main_port(),
+        certificates: config.tls.as_ref().map(|tls| tls.certificates().clone()),
+        time_us: now_us,
+        uptime_seconds: env.shared.started.elapsed().as_secs(),
+        hz,
+        configured_hz: config.hz.into(),
+        lru_clock: (now_us / 1_000_000) as u32 & 0x00ff_ffff,
+        executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
+        availability_zone: config.availability_zone.clone(),
+        config_file: config.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+        listeners,
+        ..ServerInfo::default()
+    }
+}
+
+fn memory_info(env: &Env, used: u64, reports: &[Report], status: &Status) -> MemoryInfo {
+    let rss = memory::resident_bytes().unwrap_or(0) as u64;
+    let mut databases: Vec<DbOverhead> = Vec::new();
+    for part in reports.iter().flat_map(|report| &report.overhead) {
+        match databases.iter_mut().find(|known| known.db == part.db) {
+            Some(known) => {
+                known.table_bytes += part.table_bytes;
+                known.expires_bytes += part.expires_bytes;
             }
-        }
-        databases.sort_by_key(|database| database.db);
-        // The backlog, the append-only file and the replicas share one buffer. Each byte of it is reported once.
-        let beyond_backlog = status.replicas_bytes as u64;
-        let stream = status.backlog.map_or(0, |backlog| backlog.bytes as u64).max(beyond_backlog);
-        let aof_buffer = status.files.log.map_or(0, |log| log.waiting_bytes).min(beyond_backlog);
-        MemoryInfo {
-            used,
-            rss,
-            lua: reports.iter().map(|report| report.lua_bytes as u64).sum(),
-            scripts: self.env.shared.scripts.stats(),
-            peak: memory::peak_bytes() as u64,
-            startup: self.env.shared.startup_memory.load(Ordering::Relaxed) as u64,
-            allocator_allocated: used,
-            allocator_active: rss,
-            allocator_resident: rss,
-            total_system: sys::total_system_bytes(),
-            maxmemory: self.env.config.maxmemory,
-            maxmemory_policy: self.env.config.maxmemory_policy.name(),
-            allocator: "mimalloc",
-            cluster_links: status.bus_bytes as u64,
-            cluster_slot_import: status.slot_import_bytes as u64,
-            cluster_slot_export: status.slot_export_bytes as u64,
-            aof_buffer,
-            replication_backlog: stream - beyond_backlog,
-            replication_buffers: stream - aof_buffer,
-            clients_replicas: beyond_backlog - aof_buffer,
-            not_counted_for_evict: (status.replicas_bytes + memory::uncounted_bytes()) as u64,
-            replicas: status.replicas.len() as u64,
-            clients_normal: reports.iter().map(|report| report.client_bytes).sum(),
-            lazyfree_pending_objects: reports.iter().map(|report| report.garbage as u64).sum(),
-            lazyfreed_objects: reports.iter().map(|report| report.stats.counters.lazyfreed_objects).sum(),
-            keys: reports.iter().flat_map(|report| &report.databases).map(|database| database.keys).sum(),
-            databases,
-            clients: reports.iter().map(|report| report.clients as u64).sum(),
+            None => databases.push(*part),
         }
     }
+    databases.sort_by_key(|database| database.db);
+    // The backlog, the append-only file and the replicas share one buffer. Each byte of it is reported once.
+    let beyond_backlog = status.replicas_bytes as u64;
+    let stream = status.backlog.map_or(0, |backlog| backlog.bytes as u64).max(beyond_backlog);
+    let aof_buffer = status.files.log.map_or(0, |log| log.waiting_bytes).min(beyond_backlog);
+    MemoryInfo {
+        used,
+        rss,
+        lua: reports.iter().map(|report| report.lua_bytes as u64).sum(),
+        scripts: env.shared.scripts.stats(),
+        peak: memory::peak_bytes() as u64,
+        startup: env.shared.startup_memory.load(Ordering::Relaxed) as u64,
+        allocator_allocated: used,
+        allocator_active: rss,
+        allocator_resident: rss,
+        total_system: sys::total_system_bytes(),
+        maxmemory: env.config.maxmemory,
+        maxmemory_policy: env.config.maxmemory_policy.name(),
+        allocator: "mimalloc",
+        cluster_links: status.bus_bytes as u64,
+        cluster_slot_import: status.slot_import_bytes as u64,
+        cluster_slot_export: status.slot_export_bytes as u64,
+        aof_buffer,
+        replication_backlog: stream - beyond_backlog,
+        replication_buffers: stream - aof_buffer,
+        clients_replicas: beyond_backlog - aof_buffer,
+        not_counted_for_evict: (status.replicas_bytes + memory::uncounted_bytes()) as u64,
+        replicas: status.replicas.len() as u64,
+        clients_normal: reports.iter().map(|report| report.client_bytes).sum(),
+        lazyfree_pending_objects: reports.iter().map(|report| report.garbage as u64).sum(),
+        lazyfreed_objects: reports.iter().map(|report| report.stats.counters.lazyfreed_objects).sum(),
+        keys: reports.iter().flat_map(|report| &report.databases).map(|database| database.keys).sum(),
+        databases,
+        clients: reports.iter().map(|report| report.clients as u64).sum(),
+    }
+}
+
+/// Returns the full command names, indexed by id.
+pub fn command_names(commands: &Commands) -> Vec<String> {
+    (0..commands.count()).map(|id| commands.full_name(CommandId(id as u16)).to_owned()).collect()
 }
 
 fn has_primary(status: &Status) -> bool {

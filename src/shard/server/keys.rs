@@ -12,6 +12,7 @@ use crate::commands::options::int;
 use crate::keyspace::{Kind, Next, ScannedKey, cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out, Writer};
 use crate::shard::control::Control;
+use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::{Shard, ShardIo};
 use crate::slots::SLOTS;
@@ -81,13 +82,13 @@ pub async fn flush_db(call: Rc<Call>) -> Result<Out, Error> {
 
 /// Empties databases at once and returns the node's change count afterwards. The caller has locked all keys.
 async fn flush(call: &Call, databases: Range<usize>) -> u64 {
-    let id = call.here(|shard, _| shard.begin_flush());
+    let id = call.here(|shard, _| shard.caching.begin_flush(&shard.env));
     let parts = call
         .on_all(move |shard, io| {
             shard.flush(databases.clone());
             shard.fail_imports(io);
-            shard.announce_flush(io, id);
-            (shard.data.changes, shard.caching.clients > 0)
+            shard.invalidator().announce_flush(io, id);
+            (shard.data.changes, shard.caching.client_count() > 0)
         })
         .await;
     call.here(|shard, _| shard.log_call(call));
@@ -107,6 +108,7 @@ async fn await_freeing(call: &Call, freeing: Freeing) {
 }
 
 impl Shard {
+    /// Empties this shard's part of the databases, and runs the hooks for WATCH and blocked clients.
     fn flush(&mut self, databases: Range<usize>) {
         self.data.own_expiries.move_databases(|db| (!databases.contains(&db)).then_some(db));
         for database in databases {
@@ -123,33 +125,7 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
     let pattern = call.args().get(1).to_vec();
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let found = call
-        .on_all(move |shard, _| {
-            let mut found = Vec::new();
-            let mut cursor = 0;
-            loop {
-                let now_ms = shard.env.now_ms;
-                let next = shard.data.keyspace.scan(
-                    database,
-                    cursor,
-                    usize::MAX,
-                    now_ms,
-                    |ScannedKey { key, is_due, .. }| {
-                        if !is_due
-                            && !shard.data.importing.hides(key)
-                            && (pattern == b"*" || glob::matches(&pattern, key, glob::Case::Sensitive))
-                        {
-                            found.push(key.to_vec());
-                        }
-                    },
-                );
-                match next {
-                    Next::At(at) => cursor = at,
-                    Next::End => return found,
-                }
-            }
-        })
-        .await;
+    let found = call.on_all(move |shard, _| matching_keys(&shard.data, shard.env.now_ms, database, &pattern)).await;
     call.unlock(lock);
     build_reply(call.proto, |writer| {
         writer.array(found.iter().map(Vec::len).sum());
@@ -158,6 +134,25 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
         }
         Ok(())
     })
+}
+
+/// Returns this shard's visible keys that match a glob pattern.
+fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> Vec<Vec<u8>> {
+    let (mut found, mut cursor) = (Vec::new(), 0);
+    loop {
+        let next = data.keyspace.scan(database, cursor, usize::MAX, now_ms, |ScannedKey { key, is_due, .. }| {
+            if !is_due
+                && !data.importing.hides(key)
+                && (pattern == b"*" || glob::matches(pattern, key, glob::Case::Sensitive))
+            {
+                found.push(key.to_vec());
+            }
+        });
+        match next {
+            Next::At(at) => cursor = at,
+            Next::End => return found,
+        }
+    }
 }
 
 pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
@@ -267,8 +262,9 @@ pub async fn scan_range(
     while left > 0 {
         let (owner, run_end) = slots.run_from(slot_at(cursor));
         let options = options.clone();
-        let work =
-            move |shard: &mut Shard, _: &mut ShardIo| shard.scan(database, cursor, run_end.min(end), left, &options);
+        let work = move |shard: &mut Shard, _: &mut ShardIo| {
+            scan_page(&mut shard.data, shard.env.now_ms, database, cursor, run_end.min(end), left, &options)
+        };
         // Take the lock, or keys that are checked out from that shard would be missed.
         let page = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
         found.extend(page.keys);
@@ -291,20 +287,27 @@ pub fn write_page(call: &Call, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Er
     })
 }
 
-impl Shard {
-    fn scan(&mut self, database: usize, cursor: u64, end: u16, count: usize, options: &ScanOptions) -> Page {
-        let (mut keys, mut due, mut passed) = (Vec::new(), Vec::new(), 0);
-        let next = self.data.keyspace.scan_below(database, cursor, end, count, self.env.now_ms, |met| {
-            passed += 1;
-            if options.wants(&met) && !self.data.importing.hides(met.key) {
-                if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());
-            }
-        });
-        // As with any command, expired keys are removed when they are encountered.
-        let mut view = self.data.view(database, self.env.now_ms, false);
-        due.iter().for_each(|key| {
-            view.exists(key);
-        });
-        Page { keys, examined: passed, next }
-    }
+/// Scans one page of this shard's keys, from `cursor` up to the slot `end`.
+fn scan_page(
+    data: &mut Data,
+    now_ms: u64,
+    database: usize,
+    cursor: u64,
+    end: u16,
+    count: usize,
+    options: &ScanOptions,
+) -> Page {
+    let (mut keys, mut due, mut examined) = (Vec::new(), Vec::new(), 0);
+    let next = data.keyspace.scan_below(database, cursor, end, count, now_ms, |met| {
+        examined += 1;
+        if options.wants(&met) && !data.importing.hides(met.key) {
+            if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());
+        }
+    });
+    // As with any command, expired keys are removed when they are encountered.
+    let mut view = data.view(database, now_ms, false);
+    due.iter().for_each(|key| {
+        view.exists(key);
+    });
+    Page { keys, examined, next }
 }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use super::info::command_names;
 use crate::base::{clock, memory};
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
@@ -78,7 +79,7 @@ async fn histogram(call: &Call) -> Result<Out, Error> {
     let args = call.args();
     let stats = call.on_all(|shard, _| shard.metrics.stats.clone()).await;
     let (names, mut merged) =
-        call.here(|shard, _| (shard.command_names(), ShardStats::new(shard.env.commands.count())));
+        call.here(|shard, _| (command_names(&shard.env.commands), ShardStats::new(shard.env.commands.count())));
     for one in &stats {
         merged.merge(one);
     }

@@ -1,9 +1,10 @@
 //! Server commands, which need more than a function on keys. Each group of commands has its own file.
 //!
 //! A command that touches only the client or this shard replies at once. One that involves several shards runs as a
-//! coordinator task (`fanout`).
+//! coordinator task (`mesh::tasks`).
 
 mod acl;
+mod client_info;
 mod clients;
 mod cluster;
 mod cluster_scan;
@@ -25,9 +26,10 @@ mod slot_stats;
 mod sort;
 mod tracking;
 
-pub(super) use pubsub::is_for_subscribers;
-
+pub(super) use client_info::describe;
+pub(super) use config::may_debug;
 pub(super) use migrate::MigratePool;
+pub(super) use pubsub::is_for_subscribers;
 pub(super) use session::write_time;
 
 use std::rc::Rc;
@@ -49,6 +51,7 @@ use crate::shard::mesh::tasks::Call;
 use crate::shard::scripts::check_no_busy_script;
 
 impl Shard {
+    /// Runs a server command, or starts its task.
     pub(super) fn execute_server(
         &mut self,
         io: &mut ShardIo,
@@ -64,7 +67,7 @@ impl Shard {
                 Ok(())
             });
         }
-        if self.is_sentinel() && matches!(server, Server::Role | Server::Publish) {
+        if sentinel::is_sentinel(&self.env.config) && matches!(server, Server::Role | Server::Publish) {
             return self.start_call(client, id, args, sentinel::command);
         }
         if self.gates.cluster
@@ -83,7 +86,7 @@ impl Shard {
             Server::Script => self.script_command(client, id, args),
             Server::Function => self.function_command(client, id, args),
             Server::Ping => self.answer(client, id, args, |shard, client, out| {
-                shard.disk_trouble()?;
+                shard.env.disk_trouble()?;
                 if !client.session.modes.in_block {
                     shard.env.shared.long_scripts.check_not_busy()?;
                 }
@@ -95,9 +98,13 @@ impl Shard {
             }),
             Server::Auth => self.answer(client, id, args, |shard, client, out| shard.auth(io, client, args, out)),
             Server::Hello => self.answer(client, id, args, |shard, client, out| shard.hello(io, client, args, out)),
-            Server::Select => self.answer(client, id, args, |shard, client, out| shard.select(client, args, out)),
+            Server::Select => self
+                .answer(client, id, args, |shard, client, out| session::select(&shard.env.config, client, args, out)),
             Server::Reset => self.reset_client(io, client, id, args),
-            Server::Quit => self.quit(client, id, args),
+            Server::Quit => {
+                self.answer(client, id, args, |_, client, out| session::ok(client, out));
+                self.clients.end(client);
+            }
             Server::Client => self.client_command(io, client, id, args),
             Server::Monitor => self.start_monitor(io, client, id, args),
             Server::Subscribe => self.subscribe(client, id, Kind::Channel, args),
@@ -109,10 +116,11 @@ impl Shard {
             Server::Publish => self.publish(io, client, id, Kind::Channel, args),
             Server::Spublish => self.publish(io, client, id, Kind::ShardChannel, args),
             Server::PubSub => self.answer(client, id, args, |shard, client, out| {
-                shard.pubsub_command(client.session.proto, id, args, out)
+                let name = shard.env.commands.get(id).name;
+                pubsub::query(&shard.pubsub.registry, name, args, &mut Writer::new(out, client.session.proto))
             }),
-            Server::Wait => self.wait(io, client, id, args),
-            Server::WaitAof => self.wait_for_disks(io, client, id, args),
+            Server::Wait => self.wait(io, client, id, args, replication::parse_wait(&self.env, args)),
+            Server::WaitAof => self.wait(io, client, id, args, replication::parse_wait_aof(&self.env, args)),
             Server::Time => self.answer(client, id, args, |_, client, out| session::time(client, out)),
             Server::LastSave => self.answer(client, id, args, |shard, client, out| {
                 Writer::new(out, client.session.proto).int(shard.env.shared.last_save_s.load(Ordering::Relaxed) as i64);
@@ -152,9 +160,11 @@ impl Shard {
             Server::CommandLog => self.start_call(client, id, args, move |call| logs::commandlog(call, id)),
             Server::HotKeys => self.start_call(client, id, args, move |call| hotkeys::hotkeys(call, id)),
             Server::Memory => self.start_call(client, id, args, move |call| info::memory(call, id)),
-            Server::Psync => self.psync(client, args),
+            Server::Psync => replication::psync(&mut self.clients, client, args),
             Server::Failover => self.start_call(client, id, args, replication::failover),
-            Server::ReplConf => self.replconf(client, id, args),
+            Server::ReplConf => {
+                self.answer(client, id, args, |_, client, out| replication::replconf(client, args, out))
+            }
             Server::ReplicaOf => self.start_call(client, id, args, replication::replica_of),
             Server::Role => self.start_call(client, id, args, replication::role),
             Server::Sentinel => self.start_call(client, id, args, sentinel::command),
@@ -185,14 +195,14 @@ impl Shard {
                 CallResult::Failed
             }
         };
-        if self.is_too_large(client, &out) {
+        if self.dispatch.is_too_large(client, &out) {
             out.clear();
             client.output.overflowed |= !client.output.muted;
         }
         let nanoseconds = self.metrics.nanoseconds_since(started);
         self.metrics.stats.record_call(id.index(), nanoseconds, result);
         if self.metrics.observes(nanoseconds) {
-            self.observe(client, id, args, nanoseconds, out.len());
+            self.metrics.observe(&self.env, client, id, args, nanoseconds, out.len());
         }
         self.clients.write(client, |output| output.append(&out));
         self.clients.recycle(out);

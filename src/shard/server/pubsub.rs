@@ -1,4 +1,4 @@
-//! SUBSCRIBE, UNSUBSCRIBE and their variants, and PUBSUB.
+//! PUBLISH, SUBSCRIBE, UNSUBSCRIBE and their variants, and PUBSUB. The state and the delivery are in `push::pubsub`.
 //!
 //! A subscription is confirmed once every shard has counted it, so a message published on any shard after the
 //! confirmation reaches the subscriber. The client is not a subscriber before that, so no message can precede the
@@ -13,12 +13,14 @@ use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Command, Error, Handler, Outcome, Server};
 use crate::observe::stats::CallResult;
-use crate::pubsub::{Change, Counts, Kind, Registry};
-use crate::resp::{Args, Out, Proto, Writer};
-use crate::runtime::SocketId;
+use crate::pubsub::{Change, Kind, Registry};
+use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
+use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{Call, build_reply};
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::pubsub::{announce_to_others, confirm_from_task};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::types::glob::{self, Case};
 
 /// As in Redis, this applies only to shard channels.
@@ -44,42 +46,14 @@ pub fn is_for_subscribers(command: &Command) -> bool {
     }
 }
 
-fn confirmation(kind: Kind, change: Change) -> &'static str {
-    match (kind, change) {
-        (Kind::Channel, Change::Joined) => "subscribe",
-        (Kind::Pattern, Change::Joined) => "psubscribe",
-        (Kind::ShardChannel, Change::Joined) => "ssubscribe",
-        (Kind::Channel, Change::Left) => "unsubscribe",
-        (Kind::Pattern, Change::Left) => "punsubscribe",
-        (Kind::ShardChannel, Change::Left) => "sunsubscribe",
-    }
-}
-
-fn write_confirmation(out: &mut Writer<'_>, kind: Kind, change: Change, name: Option<&[u8]>, counts: Counts) {
-    out.push(3);
-    out.bulk_str(confirmation(kind, change));
-    match name {
-        Some(name) => out.bulk(name),
-        None => out.null(),
-    }
-    out.int(counts.for_confirmation(kind) as i64);
-}
-
 fn names(args: &Args<'_>) -> Vec<Bytes> {
     args.iter_from(1).map(Bytes::copy_from_slice).collect()
-}
-
-/// Returns the distinct `names` that the client is not yet subscribed to.
-fn new_subscriptions(registry: &Registry, kind: Kind, client: SocketId, names: &[Bytes]) -> Arc<[Bytes]> {
-    let mut seen = hashbrown::HashSet::new();
-    let is_new = |name: &&Bytes| !registry.is_subscribed(kind, name, client) && seen.insert((*name).clone());
-    names.iter().filter(is_new).cloned().collect()
 }
 
 /// Notifies every other shard of added or removed subscriptions, and waits until all have applied them.
 async fn announce(call: &Call, kind: Kind, names: Arc<[Bytes]>, change: Change) {
     let owner = call.here(|shard, _| shard.env.id);
-    call.on_all(move |shard, _| shard.on_subscription_change(owner, kind, &names, change)).await;
+    call.on_all(move |shard, _| shard.pubsub.on_subscription_change(&shard.env, owner, kind, &names, change)).await;
 }
 
 /// Runs SUBSCRIBE or a variant when other shards must be notified first.
@@ -87,94 +61,72 @@ async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]
     announce(&call, kind, fresh.clone(), Change::Joined).await;
     let check = call.slot_check(id);
     if let Err(redirection) = call.here(|shard, _| check(shard)) {
-        call.here(|shard, io| shard.announce(io, kind, fresh, Change::Left));
+        call.here(|shard, io| announce_to_others(&shard.env, io, kind, fresh, Change::Left));
         return Err(redirection);
     }
     let names = names(&call.args());
     let confirmed = call.here(|shard, _| {
-        shard.with_connection(call.socket, |shard, connection| {
-            let client = &mut connection.client;
+        shard.clients.with_client(call.socket, |clients, client| {
             let mut out = Out::default();
-            shard.add_subscriptions(client, kind, &names, &mut out);
-            shard.confirm_from_task(client, out)
+            shard.pubsub.subscribe(client, kind, &names, &mut out);
+            confirm_from_task(&shard.env, clients, client, out)
         })
     });
     if confirmed.is_none() {
         // The client disconnected before it became a subscriber.
-        call.here(|shard, io| shard.announce(io, kind, fresh, Change::Left));
+        call.here(|shard, io| announce_to_others(&shard.env, io, kind, fresh, Change::Left));
     }
     Ok(confirmed.unwrap_or_default())
 }
 
 impl Shard {
-    // Other shards
-
-    pub(in crate::shard) fn on_subscription_change(
+    /// Runs PUBLISH or SPUBLISH. Replies at once if no other shard has a subscriber, otherwise when those shards have
+    /// answered.
+    pub(super) fn publish(
         &mut self,
-        owner: usize,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
         kind: Kind,
-        names: &[Bytes],
-        change: Change,
+        args: &Args<'_>,
     ) {
-        if self.env.id != owner {
-            names.iter().for_each(|name| self.pubsub.registry.on_announcement(kind, name, owner, change));
+        let started = clock::ticks();
+        let channel = args.get(1);
+        if !self.gates.cluster {
+            self.log_command(client.session.database, args);
+        } else if !client.session.modes.from_primary {
+            let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
+            self.publish_on_bus(io, kind, channel, message);
         }
-    }
-
-    /// Notifies every other shard of added or removed subscriptions, without waiting.
-    fn announce(&mut self, io: &mut ShardIo, kind: Kind, names: Arc<[Bytes]>, change: Change) {
-        self.notify_all(io, || Notice::Subscriptions { kind, names: names.clone(), change });
-    }
-
-    /// Ends all subscriptions of a disconnecting client.
-    #[cold]
-    pub(in crate::shard) fn unsubscribe_all(&mut self, io: &mut ShardIo, client: SocketId) {
-        for (kind, names) in self.remove_subscriptions(client) {
-            self.announce(io, kind, names, Change::Left);
+        if client.session.modes.in_block {
+            let receivers = self.publisher().publish_now(io, kind, channel, args.get(2));
+            return self.finish_publish(client, id, args, started, Some(receivers));
         }
-    }
-
-    /// Unsubscribes this shard's clients from shard channels, and notifies them.
-    pub(in crate::shard) fn close_shard_channels(&mut self, io: &mut ShardIo, names: &[Bytes]) {
-        let (kind, mut left) = (Kind::ShardChannel, Vec::new());
-        for name in names {
-            let mut subscribers = Vec::new();
-            self.pubsub.registry.for_each_match(kind, name, |_, topic| subscribers.extend(topic.subscribers()));
-            for socket in subscribers {
-                self.pubsub.registry.unsubscribe(kind, name, socket);
-                left.push(name.clone());
-                self.with_connection(socket, |shard, connection| {
-                    let (client, counts, mut out) =
-                        (&mut connection.client, shard.pubsub.registry.counts(socket), Out::default());
-                    write_confirmation(
-                        &mut Writer::new(&mut out, client.session.proto),
-                        kind,
-                        Change::Left,
-                        Some(name),
-                        counts,
-                    );
-                    shard.push_message(client, &out);
-                    client.subscribed = counts.total() > 0;
-                });
-            }
+        let receivers = self.publisher().publish_for(io, client, kind, args);
+        if receivers.is_none() {
+            backpressure::apply(&self.env, &mut self.clients, io, client);
         }
-        if !left.is_empty() {
-            self.announce(io, kind, left.into(), Change::Left);
+        self.finish_publish(client, id, args, started, receivers);
+    }
+
+    fn finish_publish(
+        &mut self,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        started: u64,
+        receivers: Option<i64>,
+    ) {
+        if let Some(receivers) = receivers {
+            self.clients.reply(&mut self.metrics.stats, client, |out| {
+                out.int(receivers);
+                Ok(())
+            });
         }
+        self.pubsub.flush_deferred(&mut self.clients, client);
+        // The number of receivers may not be known yet.
+        record_success(&self.env, &mut self.metrics, client, id, args, started, ":0\r\n".len());
     }
-
-    /// Removes a client's subscriptions from this shard's registry and returns them.
-    fn remove_subscriptions(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
-        let left = self.pubsub.registry.leave(client);
-        let of = |wanted: Kind| left.iter().filter(|(kind, _)| *kind == wanted).map(|(_, name)| name.clone()).collect();
-        [Kind::Channel, Kind::Pattern, Kind::ShardChannel]
-            .into_iter()
-            .map(|kind| (kind, of(kind)))
-            .filter(|(_, names): &(Kind, Arc<[Bytes]>)| !names.is_empty())
-            .collect()
-    }
-
-    // Commands
 
     pub(super) fn subscribe(&mut self, client: &mut Client, id: CommandId, kind: Kind, args: &Args<'_>) {
         if kind == Kind::ShardChannel && client.session.modes.in_block {
@@ -182,104 +134,38 @@ impl Shard {
         }
         let started = clock::ticks();
         let names = names(args);
-        let fresh = new_subscriptions(&self.pubsub.registry, kind, client.socket, &names);
+        let fresh = self.pubsub.new_subscriptions(kind, client.socket, &names);
         if self.env.shards() > 1 && !fresh.is_empty() {
             return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
         }
         let mut out = Out::default();
-        self.add_subscriptions(client, kind, &names, &mut out);
-        self.confirm(client, &out);
-        self.record_command(client, id, args, started, out.len());
-    }
-
-    /// Subscribes a client and writes the confirmations.
-    fn add_subscriptions(&mut self, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
-        let registry = &mut self.pubsub.registry;
-        for name in names {
-            registry.subscribe(kind, name.clone(), client.socket);
-            let counts = registry.counts(client.socket);
-            write_confirmation(&mut Writer::new(out, client.session.proto), kind, Change::Joined, Some(name), counts);
-        }
-        client.subscribed = true;
+        self.pubsub.subscribe(client, kind, &names, &mut out);
+        self.pubsub.confirm(&mut self.clients, client, &out);
+        record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
     }
 
     pub(super) fn unsubscribe(&mut self, client: &mut Client, id: CommandId, kind: Kind, args: &Args<'_>) {
         let started = clock::ticks();
         let mut out = Out::default();
-        let left = self.end_subscriptions(client, kind, args, &mut out);
+        let left = self.pubsub.unsubscribe(client, kind, names(args), &mut out);
         if self.env.shards() == 1 || left.is_empty() {
-            self.confirm(client, &out);
-            return self.record_command(client, id, args, started, out.len());
+            self.pubsub.confirm(&mut self.clients, client, &out);
+            return record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
         }
         self.start_call(client, id, args, move |call| async move {
             announce(&call, kind, left, Change::Left).await;
             let unmuted = |shard: &mut Shard, _: &mut ShardIo| {
-                shard.with_connection(call.socket, |shard, connection| {
-                    shard.confirm_from_task(&mut connection.client, out)
-                })
+                shard
+                    .clients
+                    .with_client(call.socket, |clients, client| confirm_from_task(&shard.env, clients, client, out))
             };
             Ok(call.here(unmuted).unwrap_or_default())
         });
     }
 
-    /// Unsubscribes a client and writes the confirmations. Returns the names that it had been subscribed to.
-    fn end_subscriptions(&mut self, client: &mut Client, kind: Kind, args: &Args<'_>, out: &mut Out) -> Arc<[Bytes]> {
-        let registry = &mut self.pubsub.registry;
-        let names = if args.len() > 1 { names(args) } else { registry.subscriptions(kind, client.socket) };
-        let mut out = Writer::new(out, client.session.proto);
-        let mut left = Vec::new();
-        for name in &names {
-            if registry.unsubscribe(kind, name, client.socket) {
-                left.push(name.clone());
-            }
-            write_confirmation(&mut out, kind, Change::Left, Some(name), registry.counts(client.socket));
-        }
-        let counts = registry.counts(client.socket);
-        if names.is_empty() {
-            write_confirmation(&mut out, kind, Change::Left, None, counts);
-        }
-        client.subscribed = counts.total() > 0;
-        left.into()
-    }
-
-    /// Sends a client confirmations, which CLIENT REPLY does not silence.
-    fn confirm(&mut self, client: &mut Client, out: &Out) {
-        if client.output.muted {
-            return self.pubsub.defer_for(client, out);
-        }
-        self.reply(client, |writer| {
-            writer.out().append(out);
-            Ok(())
-        });
-    }
-
-    /// Returns confirmations for a task to reply with. For a muted client, pushes them directly and returns nothing.
-    fn confirm_from_task(&mut self, client: &mut Client, out: Out) -> Out {
-        if !client.output.muted {
-            return out;
-        }
-        self.push_message(client, &out);
-        Out::default()
-    }
-
-    pub(in crate::shard) fn record_command(
-        &mut self,
-        client: &mut Client,
-        id: CommandId,
-        args: &Args<'_>,
-        started: u64,
-        reply_bytes: usize,
-    ) {
-        let nanoseconds = self.metrics.nanoseconds_since(started);
-        self.metrics.stats.record_call(id.index(), nanoseconds, CallResult::Ok);
-        if self.metrics.observes(nanoseconds) {
-            self.observe(client, id, args, nanoseconds, reply_bytes);
-        }
-    }
-
     /// Runs RESET for a subscriber. Replies once all shards know that its subscriptions have ended.
     pub(super) fn reset_subscriber(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let left = self.remove_subscriptions(client.socket);
+        let left = self.pubsub.remove_subscriptions(client.socket);
         client.subscribed = false;
         self.start_call(client, id, args, move |call| async move {
             for (kind, names) in left {
@@ -291,20 +177,36 @@ impl Shard {
             })
         });
     }
+}
 
-    pub(super) fn pubsub_command(&self, proto: Proto, id: CommandId, args: &Args<'_>, out: &mut Out) -> Outcome {
-        let registry = &self.pubsub.registry;
-        let mut out = Writer::new(out, proto);
-        match self.env.commands.get(id).name {
-            "numpat" => out.int(registry.names(Kind::Pattern).len() as i64),
-            "channels" => return write_names(registry, Kind::Channel, args, &mut out),
-            "shardchannels" => return write_names(registry, Kind::ShardChannel, args, &mut out),
-            "numsub" => write_subscribers(registry, Kind::Channel, args, &mut out),
-            "shardnumsub" => write_subscribers(registry, Kind::ShardChannel, args, &mut out),
-            _ => return Err(Error::Syntax),
-        }
-        Ok(())
+/// Records the statistics of a successful command that began at `started`, in clock ticks.
+fn record_success(
+    env: &Env,
+    metrics: &mut Metrics,
+    client: &Client,
+    id: CommandId,
+    args: &Args<'_>,
+    started: u64,
+    reply_bytes: usize,
+) {
+    let nanoseconds = metrics.nanoseconds_since(started);
+    metrics.stats.record_call(id.index(), nanoseconds, CallResult::Ok);
+    if metrics.observes(nanoseconds) {
+        metrics.observe(env, client, id, args, nanoseconds, reply_bytes);
     }
+}
+
+/// Runs a PUBSUB subcommand.
+pub fn query(registry: &Registry, name: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    match name {
+        "numpat" => out.int(registry.names(Kind::Pattern).len() as i64),
+        "channels" => return write_names(registry, Kind::Channel, args, out),
+        "shardchannels" => return write_names(registry, Kind::ShardChannel, args, out),
+        "numsub" => write_subscribers(registry, Kind::Channel, args, out),
+        "shardnumsub" => write_subscribers(registry, Kind::ShardChannel, args, out),
+        _ => return Err(Error::Syntax),
+    }
+    Ok(())
 }
 
 fn write_names(registry: &Registry, kind: Kind, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {

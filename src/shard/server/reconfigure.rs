@@ -16,7 +16,7 @@ use std::thread;
 
 use tracing::{info, warn};
 
-use crate::acl;
+use crate::acl::{self, Users};
 use crate::base::memory;
 use crate::config::table::{self, Feature};
 use crate::config::{self, Config, Origin, PrimaryAddress};
@@ -32,7 +32,7 @@ use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
 use crate::shard::rebalance::add_shards;
 use crate::shard::rebalance::add_shards::PendingShards;
 use crate::shard::rebalance::balancing;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 
 const SHUTTING_DOWN_REPLY: &str = "ERR server is shutting down";
 
@@ -61,6 +61,23 @@ impl ConfigLock {
         match self.waiting.pop_front() {
             Some(next) => next.send(()),
             None => self.taken = false,
+        }
+    }
+
+    /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
+    pub fn check_tls_files(&mut self, env: &Env) {
+        let interval_ms = u64::from(env.config.tls_auto_reload_interval) * 1000;
+        let is_due = interval_ms > 0 && env.now_ms.saturating_sub(self.tls_checked_ms) >= interval_ms;
+        if is_due
+            && env.id == 0
+            && env.config.tls.is_some()
+            && let Some((core, tasks)) = env.executor()
+        {
+            self.tls_checked_ms = u64::MAX;
+            tasks.spawn(async move {
+                reload_tls(&core).await;
+                core.with(|shard, _| shard.config_lock.tls_checked_ms = shard.env.now_ms);
+            });
         }
     }
 }
@@ -179,38 +196,19 @@ pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>
 /// Runs CONFIG REWRITE. On failure, returns the error reply.
 pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
     let written = with_config_lock(core, |core| async move {
-        let current = core.with(|shard, _| with_users(shard));
+        let current = core.with(|shard, _| with_users(&shard.env.config, &shard.access.users));
         config::rewrite(&current)
     });
     written.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
 }
 
 /// Returns the configuration to write to the file, including the current ACL users.
-pub(in crate::shard) fn with_users(shard: &Shard) -> Config {
-    let mut config = Config::clone(&shard.env.config);
-    config.rewritten_users = Some(acl::file::directives(&shard.access.users, &config));
+pub(in crate::shard) fn with_users(current: &Config, users: &Users) -> Config {
+    let mut config = current.clone();
+    config.rewritten_users = Some(acl::file::directives(users, &config));
     // In a cluster, the node table records the primary.
     config.replicaof.take_if(|_| config.cluster_enabled);
     config
-}
-
-impl Shard {
-    /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
-    pub(in crate::shard) fn check_tls_files(&mut self) {
-        let interval_ms = u64::from(self.env.config.tls_auto_reload_interval) * 1000;
-        let is_due = interval_ms > 0 && self.env.now_ms.saturating_sub(self.config_lock.tls_checked_ms) >= interval_ms;
-        if is_due
-            && self.env.id == 0
-            && self.env.config.tls.is_some()
-            && let Some((core, tasks)) = self.env.executor()
-        {
-            self.config_lock.tls_checked_ms = u64::MAX;
-            tasks.spawn(async move {
-                reload_tls(&core).await;
-                core.with(|shard, _| shard.config_lock.tls_checked_ms = shard.env.now_ms);
-            });
-        }
-    }
 }
 
 /// Reloads certificates and keys if they have changed. They are read outside the configuration lock, so that a slow

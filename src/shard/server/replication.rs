@@ -7,17 +7,18 @@ use tracing::info;
 use crate::commands::blocking::{TimeoutReply, deadline_from_millis};
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
-use crate::commands::replication::{ReplconfReply, primary_address, replconf};
-use crate::commands::{self, Error};
+use crate::commands::replication::{ReplconfReply, primary_address};
+use crate::commands::{self, Error, Outcome};
 use crate::config::PrimaryAddress;
 use crate::observe::replication::{Failover, LinkState, LinkStatus, ReplicaState, Status};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
 use crate::shard::control::{Control, Durability, WaitFor};
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::NO_FILE;
-use crate::shard::{Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 const WAIT_ON_REPLICA: Error = Error::text(
     "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be \
@@ -56,7 +57,7 @@ pub async fn replica_of(call: Rc<Call>) -> Result<Out, Error> {
     }
     let wanted = target.clone();
     let changed = role_change::replica_of(&call, target).await?;
-    let who = call.here(|shard, _| shard.describe_caller(&call));
+    let who = call.here(|shard, _| describe_caller(&shard.clients, &call));
     match (&wanted, changed) {
         (None, true) => info!("MASTER MODE enabled (user request from '{who}')"),
         (Some(primary), true) => {
@@ -74,6 +75,15 @@ pub async fn replica_of(call: Rc<Call>) -> Result<Out, Error> {
         }
     }
     call.ok()
+}
+
+/// Describes the calling client for a log line.
+fn describe_caller(clients: &ClientTable, call: &Call) -> String {
+    let asking = clients.iter().map(|connection| &connection.client).find(|client| client.id == call.client_id);
+    match asking {
+        Some(client) => format!("id={} addr={} name={}", client.id, client.address(), client.identity.name),
+        None => format!("id={}", call.client_id),
+    }
 }
 
 /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
@@ -120,91 +130,56 @@ fn write_role(out: &mut Writer<'_>, status: &Status) {
     }
 }
 
-// REPLCONF, PSYNC and SYNC
+// REPLCONF, PSYNC, SYNC, WAIT and WAITAOF
+
+/// Runs REPLCONF, which records what a replica announces before its PSYNC.
+pub fn replconf(client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
+    let capabilities = client.identity.capabilities.get_or_insert_default();
+    if commands::replication::replconf(capabilities, args)? == ReplconfReply::Ok {
+        Writer::new(out, client.session.proto).ok();
+    }
+    Ok(())
+}
+
+/// Runs PSYNC or SYNC by handing the connection to the control executor, which replies.
+pub fn psync(clients: &mut ClientTable, client: &mut Client, args: &Args<'_>) {
+    // As in Redis, a monitor already counts as a replica and gets no reply.
+    if client.monitor {
+        return;
+    }
+    let capabilities = client.identity.capabilities.take().unwrap_or_default();
+    clients.hand_over(client, args, *capabilities);
+}
 
 impl Shard {
-    pub(super) fn replconf(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let mut capabilities = client.identity.capabilities.take().unwrap_or_default();
-        let outcome = replconf(&mut capabilities, args);
-        client.identity.capabilities = Some(capabilities);
-        self.answer(client, id, args, |_, client, out| {
-            if outcome? == ReplconfReply::Ok {
-                Writer::new(out, client.session.proto).ok();
-            }
-            Ok(())
-        });
-    }
-
-    /// Runs PSYNC or SYNC by handing the connection to the control executor, which replies.
-    pub(super) fn psync(&mut self, client: &mut Client, args: &Args<'_>) {
-        // As in Redis, a monitor already counts as a replica and gets no reply.
-        if client.monitor {
-            return;
-        }
-        let capabilities = client.identity.capabilities.take().unwrap_or_default();
-        self.hand_over(client, args, *capabilities);
-    }
-
-    /// Describes the calling client for a log line.
-    fn describe_caller(&self, call: &Call) -> String {
-        let asking =
-            self.clients.iter().map(|connection| &connection.client).find(|client| client.id == call.client_id);
-        match asking {
-            Some(client) => format!("id={} addr={} name={}", client.id, client.address(), client.identity.name),
-            None => format!("id={}", call.client_id),
-        }
-    }
-
-    // WAIT
-
-    /// Runs WAIT. Replicas must acknowledge all writes so far, by any client, which includes this client's.
-    pub(super) fn wait(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let parsed = self.parse_wait(args);
-        match parsed {
-            Err(error) => self.answer(client, id, args, |_, _, _| Err(error)),
-            Ok(_) if client.session.modes.in_block => self.start_call(client, id, args, count_acknowledged),
-            Ok((replicas, timeout_ms)) => {
-                // As in Redis, a client that has not written has nothing to wait for.
-                let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
-                let who = self.wait_for_replicas(io, client, id, args, TimeoutReply::Int(0));
-                let place = Durability::Memory;
-                send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
-            }
-        }
-    }
-
-    /// Runs WAITAOF numlocal numreplicas timeout, which waits until the writes are on disk.
-    pub(super) fn wait_for_disks(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let parsed = self.parse_wait_for_disks(args);
-        match parsed {
-            Err(error) => self.answer(client, id, args, |_, _, _| Err(error)),
-            Ok(_) if client.session.modes.in_block => self.start_call(client, id, args, count_on_disks),
-            Ok((local, replicas, timeout_ms)) => {
-                let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
-                let who = self.wait_for_replicas(io, client, id, args, TimeoutReply::Pair(0, 0));
-                let place = Durability::Disk { local };
-                send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
-            }
-        }
-    }
-
-    fn parse_wait_for_disks(&self, args: &Args<'_>) -> Result<(bool, usize, u64), Error> {
-        let local = match int(args.get(1))? {
-            0 => false,
-            1 => true,
-            _ => return Err(Error::text("ERR value is out of range, value must between 0 and 1")),
+    /// Runs WAIT or WAITAOF. The replicas or disks must acknowledge all writes so far, by any client, which includes
+    /// this client's.
+    pub(super) fn wait(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        wait: Result<Wait, Error>,
+    ) {
+        let Wait { replicas, place, timeout_ms } = match wait {
+            Ok(wait) => wait,
+            Err(error) => return self.answer(client, id, args, |_, _, _| Err(error)),
         };
-        let replicas = int(args.get(2))?;
-        let replicas =
-            usize::try_from(replicas).map_err(|_| Error::text("ERR value is out of range, must be positive"))?;
-        let until_ms = deadline_from_millis(args.get(3), self.env.now_ms)?;
-        if self.env.role.is_replica() {
-            return Err(WAITAOF_ON_REPLICA);
-        }
-        if local && !self.env.config.appendonly {
-            return Err(NO_FILE);
-        }
-        Ok((local, replicas, until_ms.map_or(0, |until_ms| until_ms - self.env.now_ms)))
+        let on_timeout = match place {
+            Durability::Memory if client.session.modes.in_block => {
+                return self.start_call(client, id, args, count_acknowledged);
+            }
+            Durability::Disk { .. } if client.session.modes.in_block => {
+                return self.start_call(client, id, args, count_on_disks);
+            }
+            Durability::Memory => TimeoutReply::Int(0),
+            Durability::Disk { .. } => TimeoutReply::Pair(0, 0),
+        };
+        // As in Redis, a client that has not written has nothing to wait for.
+        let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
+        let who = self.wait_for_replicas(io, client, id, args, on_timeout);
+        send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
     }
 
     /// Returns a target that covers all writes so far on any shard. It includes the client's own writes, since they
@@ -213,21 +188,51 @@ impl Shard {
         self.close_log(io);
         WaitFor::Number(self.env.shared.sequencer.next())
     }
+}
 
-    fn parse_wait(&self, args: &Args<'_>) -> Result<(usize, u64), Error> {
-        if self.env.role.is_replica() {
-            return Err(WAIT_ON_REPLICA);
-        }
-        let wanted = int(args.get(1))?;
-        let until_ms = deadline_from_millis(args.get(2), self.env.now_ms)?;
-        let timeout_ms = until_ms.map_or(0, |until_ms| until_ms - self.env.now_ms);
-        Ok((usize::try_from(wanted).unwrap_or(0), timeout_ms))
+/// The arguments of WAIT or WAITAOF.
+pub struct Wait {
+    replicas: usize,
+    place: Durability,
+    /// 0 means no timeout.
+    timeout_ms: u64,
+}
+
+/// Parses WAIT numreplicas timeout.
+pub fn parse_wait(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
+    if env.role.is_replica() {
+        return Err(WAIT_ON_REPLICA);
     }
+    let replicas = usize::try_from(int(args.get(1))?).unwrap_or(0);
+    Ok(Wait { replicas, place: Durability::Memory, timeout_ms: parse_timeout_ms(env, args.get(2))? })
+}
+
+/// Parses WAITAOF numlocal numreplicas timeout.
+pub fn parse_wait_aof(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
+    let local = match int(args.get(1))? {
+        0 => false,
+        1 => true,
+        _ => return Err(Error::text("ERR value is out of range, value must between 0 and 1")),
+    };
+    let replicas = int(args.get(2))?;
+    let replicas = usize::try_from(replicas).map_err(|_| Error::text("ERR value is out of range, must be positive"))?;
+    let timeout_ms = parse_timeout_ms(env, args.get(3))?;
+    if env.role.is_replica() {
+        return Err(WAITAOF_ON_REPLICA);
+    }
+    if local && !env.config.appendonly {
+        return Err(NO_FILE);
+    }
+    Ok(Wait { replicas, place: Durability::Disk { local }, timeout_ms })
+}
+
+fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
+    Ok(deadline_from_millis(arg, env.now_ms)?.map_or(0, |until_ms| until_ms - env.now_ms))
 }
 
 /// Runs WAIT inside a block, where it reports the current count without waiting.
 pub async fn count_acknowledged(call: Rc<Call>) -> Result<Out, Error> {
-    let (wanted, target) = call.here(|shard, io| (shard.parse_wait(&call.args()), shard.written_so_far(io)));
+    let (wanted, target) = call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.written_so_far(io)));
     wanted?;
     let count = ask_control(&call.core, |answer| Control::CountAcknowledged { target, answer });
     let replicas = count.await.flatten().ok_or(WAIT_ON_REPLICA)?.replicas;

@@ -3,16 +3,14 @@
 use std::rc::Rc;
 
 use crate::commands::Error;
+use crate::config::Config;
 use crate::resp::{Out, OwnedArgs};
-use crate::shard::Shard;
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control};
 
-impl Shard {
-    /// Whether this process is a Sentinel: it has clients and no keys.
-    pub(super) fn is_sentinel(&self) -> bool {
-        self.env.config.sentinel.is_some()
-    }
+/// Returns whether this process is a Sentinel: it has clients and no keys.
+pub fn is_sentinel(config: &Config) -> bool {
+    config.sentinel.is_some()
 }
 
 /// Runs SENTINEL, or another command that a Sentinel answers differently from a data node.

@@ -1,7 +1,6 @@
-//! Connection commands: PING, AUTH, HELLO, SELECT, RESET, QUIT.
+//! Connection commands: PING, AUTH, HELLO, SELECT, RESET and TIME.
 
-use std::sync::atomic::Ordering;
-
+use super::sentinel::is_sentinel;
 use crate::acl::log::Context;
 use crate::acl::{DEFAULT_USER, Denial, Reason};
 use crate::base::clock;
@@ -10,6 +9,7 @@ use crate::commands::identity::Mode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::{Error, Outcome};
+use crate::config::Config;
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::session::client::Client;
 use crate::shard::{Shard, ShardIo};
@@ -46,6 +46,26 @@ pub fn write_time(out: &mut Writer<'_>, now_us: u64) {
     out.bulk_int((now_us % 1_000_000) as i64);
 }
 
+pub fn select(config: &Config, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
+    client.session.database = database(config.databases as usize, args.get(1))?;
+    ok(client, out)
+}
+
+/// Returns the server mode that clients see.
+pub fn mode(config: &Config) -> Mode {
+    match () {
+        () if is_sentinel(config) => Mode::Sentinel,
+        () if config.core_endpoints || config.cluster_enabled => Mode::Cluster,
+        () => Mode::Standalone,
+    }
+}
+
+/// Writes the reply `OK`.
+pub fn ok(client: &Client, out: &mut Out) -> Outcome {
+    Writer::new(out, client.session.proto).ok();
+    Ok(())
+}
+
 impl Shard {
     pub(super) fn auth(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
         match args.len() {
@@ -54,8 +74,7 @@ impl Shard {
             3 => self.log_in(io, client, args.get(0), args.get(1), args.get(2))?,
             _ => return Err(Error::Syntax),
         }
-        Writer::new(out, client.session.proto).ok();
-        Ok(())
+        ok(client, out)
     }
 
     /// Authenticates a client. On failure it keeps its current user. `command` is for ACL LOG.
@@ -101,25 +120,10 @@ impl Shard {
         write_hello(
             &mut Writer::new(out, client.session.proto),
             client.id,
-            self.mode(),
+            mode(&self.env.config),
             role,
             &self.env.config.availability_zone,
         );
-        Ok(())
-    }
-
-    /// Returns the server mode that clients see.
-    pub fn mode(&self) -> Mode {
-        match () {
-            () if self.is_sentinel() => Mode::Sentinel,
-            () if self.env.config.core_endpoints || self.env.config.cluster_enabled => Mode::Cluster,
-            () => Mode::Standalone,
-        }
-    }
-
-    pub(super) fn select(&mut self, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
-        client.session.database = database(self.env.config.databases as usize, args.get(1))?;
-        Writer::new(out, client.session.proto).ok();
         Ok(())
     }
 
@@ -136,18 +140,5 @@ impl Shard {
             Writer::new(out, client.session.proto).simple("RESET");
             Ok(())
         });
-    }
-
-    pub(super) fn quit(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        self.answer(client, id, args, |_, client, out| {
-            Writer::new(out, client.session.proto).ok();
-            Ok(())
-        });
-        self.end_client(client);
-    }
-
-    /// Returns whether the process is shutting down, in which case no new work is started.
-    pub fn is_shutting_down(&self) -> bool {
-        self.env.shared.stopping.load(Ordering::Relaxed)
     }
 }

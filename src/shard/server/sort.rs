@@ -9,13 +9,14 @@ use crate::commands::sort::{
 };
 use crate::commands::{Ctx, Error};
 use crate::journal::log::LogBatch;
-use crate::keyspace::{ExpiryMode, KeyView};
+use crate::keyspace::ExpiryMode;
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
+use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::locks::Mode;
 
 impl Shard {
@@ -24,33 +25,17 @@ impl Shard {
     }
 
     /// Runs `f` on this shard's keys on behalf of a task on any shard.
-    fn for_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&mut Shard) -> R) -> R {
+    fn for_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&Env, &mut Data) -> R) -> R {
         // On a replica, a writing SORT ignores expiry like any applied write. Elsewhere, expired keys are hidden and
         // left to active expiry: the task may be part of a block that wrote them and is not logged yet.
         let applies = task.writes && self.env.role.is_replica();
         self.data.keyspace.set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
-        let result = f(self);
+        let result = f(&self.env, &mut self.data);
         self.reset_expiry_mode();
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, Some(task.author));
         }
         result
-    }
-
-    fn view(&mut self, database: usize) -> KeyView<'_> {
-        self.data.view(database, self.env.now_ms, false)
-    }
-
-    /// Stores a result. Returns whether that changed anything.
-    fn store_sorted(&mut self, database: usize, key: &[u8], result: &StringList) -> bool {
-        let mut out = Out::default();
-        let keys = self.data.keyspace.view(database, self.env.now_ms, &self.data.policy);
-        let writer = Writer::new(&mut out, Proto::Resp2);
-        let mut ctx = Ctx::new(keys, writer, self.env.config.max_bulk_bytes(), &self.data.encodings);
-        store(&mut ctx, key, result);
-        let changes = ctx.dirty;
-        self.data.changes += changes;
-        changes > 0
     }
 
     /// Propagates the stored result.
@@ -88,7 +73,8 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     let check = call.slot_check(id);
     let loaded = call.on(slots.shard_of_key(&key), move |shard, io| {
         check(shard)?;
-        let loaded = shard.for_task(io, task, |shard| query.load(&mut shard.view(task.database), &key));
+        let loaded =
+            shard.for_task(io, task, |env, data| query.load(&mut data.view(task.database, env.now_ms, false), &key));
         loaded.map(|elements| (query, elements))
     });
     let (query, elements) = loaded.await.ok_or(SHUTTING_DOWN)??;
@@ -121,7 +107,8 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     let check = call.slot_check(id);
     let done = call.on(slots.shard_of_key(&destination), move |shard, io| {
         check(shard)?;
-        let changed = shard.for_task(io, task, |shard| shard.store_sorted(task.database, &destination, &result));
+        let changed =
+            shard.for_task(io, task, |env, data| store_sorted(env, data, task.database, &destination, &result));
         Ok::<_, Error>((changed, destination, result))
     });
     let (changed, destination, result) = done.await.ok_or(SHUTTING_DOWN)??;
@@ -154,9 +141,23 @@ async fn values_of(
     for (shard, elements) in asked.into_iter().enumerate() {
         let pattern = pattern.clone();
         let answer = call.on(shard, move |shard, io| {
-            shard.for_task(io, task, |shard| look_up_all(&mut shard.view(task.database), &pattern, elements.elements()))
+            shard.for_task(io, task, |env, data| {
+                look_up_all(&mut data.view(task.database, env.now_ms, false), &pattern, elements.elements())
+            })
         });
         answers.push(answer.await.ok_or(SHUTTING_DOWN)?);
     }
     Ok(StringList::gather(&answers, &places))
+}
+
+/// Stores a result. Returns whether that changed anything.
+fn store_sorted(env: &Env, data: &mut Data, database: usize, key: &[u8], result: &StringList) -> bool {
+    let mut out = Out::default();
+    let keys = data.keyspace.view(database, env.now_ms, &data.policy);
+    let writer = Writer::new(&mut out, Proto::Resp2);
+    let mut ctx = Ctx::new(keys, writer, env.config.max_bulk_bytes(), &data.encodings);
+    store(&mut ctx, key, result);
+    let changes = ctx.dirty;
+    data.changes += changes;
+    changes > 0
 }

@@ -10,9 +10,10 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
 use crate::shard::mesh::tasks::Call;
-use crate::shard::{Notice, Shard, ShardIo};
-use crate::tracking::{Mode, Redirect, Tracker};
+use crate::shard::{Env, Shard, ShardIo};
+use crate::tracking::{Redirect, Tracker};
 
 impl Shard {
     pub(super) fn client_tracking(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
@@ -24,27 +25,14 @@ impl Shard {
         self.answer(client, id, args, |shard, client, out| {
             let redirect = match request.redirect {
                 // The running client is absent from the connection table.
-                Some(id) if id == client.id as i64 => Some(shard.redirect(client.id, client)),
-                Some(id) => Some(shard.redirect_here(id).ok_or(NO_SUCH_REDIRECT)?),
+                Some(id) if id == client.id as i64 => Some(redirect_to(&shard.env, client)),
+                Some(id) => Some(redirect_here(&shard.env, &shard.clients, id).ok_or(NO_SUCH_REDIRECT)?),
                 None => None,
             };
             shard.set_tracking(io, client, request.wanted, redirect)?;
             Writer::new(out, client.session.proto).ok();
             Ok(())
         });
-    }
-
-    /// Creates a redirection to `client` and pins that client, since it is addressed by shard and socket from here on.
-    fn redirect(&self, id: u64, client: &Client) -> Redirect {
-        client.placement.pinned.set(true);
-        Redirect { id, target: Some(Tracker { shard: self.env.id, socket: client.socket }) }
-    }
-
-    /// Creates a redirection to the client with this id, if it is on this shard.
-    fn redirect_here(&self, id: i64) -> Option<Redirect> {
-        let id = u64::try_from(id).ok()?;
-        let connection = self.clients.iter().find(|connection| connection.client.id == id)?;
-        Some(self.redirect(id, &connection.client))
     }
 
     fn set_tracking(
@@ -63,32 +51,30 @@ impl Shard {
         };
         let mut settings = options.apply(client.tracking.as_deref())?;
         settings.redirect = redirect;
-        if client.tracking.is_none() {
-            self.caching.clients += 1;
-        }
-        if settings.mode == Mode::Broadcast {
-            self.notify_all(io, || Notice::TracksPrefixes(client.socket, settings.clone()));
-        }
-        let tracker = Tracker { shard: self.env.id, socket: client.socket };
-        self.env.shared.routes.set(tracker, settings.route(tracker));
-        client.tracks = settings.tracks_reads();
-        client.tracking = Some(Box::new(settings));
+        self.caching.enable(&self.env, io, client, settings);
         self.set_gates();
         Ok(())
     }
 
-    /// Turns a client's tracking off. As in Redis, its recorded reads stay until the keys change, and it is then
-    /// notified only if it tracks again.
+    /// Turns a client's tracking off, if it is on.
     pub(in crate::shard) fn stop_tracking(&mut self, io: &mut ShardIo, client: &mut Client) {
-        let Some(settings) = client.tracking.take() else { return };
-        client.tracks = false;
-        self.env.shared.routes.set(Tracker { shard: self.env.id, socket: client.socket }, None);
-        self.caching.clients -= 1;
-        if settings.mode == Mode::Broadcast {
-            self.notify_all(io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));
+        if self.caching.disable(&self.env, io, client) {
+            self.set_gates();
         }
-        self.set_gates();
     }
+}
+
+/// Creates a redirection to `client` and pins that client, since it is addressed by shard and socket from here on.
+fn redirect_to(env: &Env, client: &Client) -> Redirect {
+    client.placement.pinned.set(true);
+    Redirect { id: client.id, target: Some(Tracker { shard: env.id, socket: client.socket }) }
+}
+
+/// Creates a redirection to the client with this id, if it is on this shard.
+fn redirect_here(env: &Env, clients: &ClientTable, id: i64) -> Option<Redirect> {
+    let id = u64::try_from(id).ok()?;
+    let connection = clients.iter().find(|connection| connection.client.id == id)?;
+    Some(redirect_to(env, &connection.client))
 }
 
 async fn tracking(call: Rc<Call>) -> Result<Out, Error> {
@@ -96,7 +82,7 @@ async fn tracking(call: Rc<Call>) -> Result<Out, Error> {
     let redirect = match redirect {
         None => None,
         Some(id) => {
-            let found = call.on_all_clients(move |shard, _| shard.redirect_here(id)).await;
+            let found = call.on_all_clients(move |shard, _| redirect_here(&shard.env, &shard.clients, id)).await;
             Some(found.into_iter().flatten().next().ok_or(NO_SUCH_REDIRECT)?)
         }
     };

@@ -8,31 +8,26 @@
 //!   copy.
 //! - After a change, the returned copy replaces the owner's readers. Without a change, the owner keeps its own.
 
-use super::Caching;
-use crate::keyspace::{ChangeKind, Changes};
+use super::{Caching, Invalidator};
+use crate::keyspace::{ChangeKind, Changes, Keyspace};
 use crate::shard::data::key_changes::{Author, with_causes};
-use crate::shard::{Shard, ShardIo};
 use crate::tracking::{Place, Reader};
 use crate::transaction::checkout::CheckOut;
 
 // On the owner
 
-impl Shard {
-    #[cold]
-    pub(in crate::shard) fn lend_readers(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
-        // The readers of a key that has just expired are notified here, and must not be notified again.
-        if !self.data.keyspace.changes.is_empty() {
-            self.process_key_changes(io, None);
-        }
-        let copy = |(slot, key): (u16, &[u8])| Some((key.into(), self.caching.table.readers(slot, key)?.clone()));
+impl Caching {
+    /// Copies the readers of the keys that are lent for writing into the check-out.
+    pub fn lend_readers(&self, checkout: &mut CheckOut) {
+        let copy = |(slot, key): (u16, &[u8])| Some((key.into(), self.table.readers(slot, key)?.clone()));
         checkout.readers = checkout.writable_keys().filter_map(copy).collect();
     }
 
     /// Keeps only those readers of a changed key that have read it after the change.
-    pub(in crate::shard) fn restore_readers(&mut self, checkout: &CheckOut, key: &[u8]) {
-        self.caching.table.take(key);
+    pub fn restore_readers(&mut self, checkout: &CheckOut, key: &[u8]) {
+        self.table.take(key);
         if let Some(readers) = checkout.readers.get(key) {
-            readers.for_each(|reader| self.caching.table.remember(key, reader));
+            readers.for_each(|reader| self.table.remember(key, reader));
         }
     }
 }
@@ -57,34 +52,30 @@ impl Caching {
             self.borrowed.shrink_to_fit();
         }
     }
+
+    /// Adds a reader to each of `keys` that is borrowed for writing.
+    pub(super) fn remember_borrowed_reads(
+        &mut self,
+        space: &Keyspace,
+        database: usize,
+        keys: &[Box<[u8]>],
+        reader: Reader,
+    ) {
+        for key in keys.iter().filter(|key| space.may_change(database, space.hasher().hash(key))) {
+            self.borrowed.entry(key.clone()).or_default().add(reader);
+        }
+    }
 }
 
-impl Shard {
-    /// Adds a reader to each of `keys` that is borrowed for writing.
-    pub(super) fn remember_borrowed_reads(&mut self, database: usize, keys: &[Box<[u8]>], reader: Reader) {
-        let space = self.data.borrowed();
-        for key in keys.iter().filter(|key| space.may_change(database, space.hasher().hash(key))) {
-            self.caching.borrowed.entry(key.clone()).or_default().add(reader);
-        }
-    }
-
-    /// Invalidates the borrowed keys that have changed since the last call.
-    #[inline]
-    pub(in crate::shard) fn invalidate_borrowed(&mut self, author: Option<Author>) {
-        if let Some(mut changes) = self.data.take_borrowed_changes() {
-            self.invalidate_borrowed_in(&mut changes, author);
-            self.data.borrowed().changes = changes;
-        }
-    }
-
+impl Invalidator<'_> {
     /// Invalidates the borrowed keys that `changes` reports as modified, once per record.
-    pub(in crate::shard) fn invalidate_borrowed_in(&mut self, changes: &mut Changes, author: Option<Author>) {
-        let notes = changes.unseen();
-        if self.caching.borrowed.is_empty() && self.caching.prefixes.is_empty() {
+    pub fn invalidate_borrowed_in(&mut self, changes: &mut Changes, author: Option<Author>) {
+        let records = changes.unseen();
+        if self.tracking.borrowed.is_empty() && self.tracking.prefixes.is_empty() {
             return;
         }
-        for (_, key, cause) in with_causes(notes).filter(|(change, ..)| change.what == ChangeKind::Modified) {
-            let readers = self.caching.borrowed.remove(key);
+        for (_, key, cause) in with_causes(records).filter(|(change, ..)| change.what == ChangeKind::Modified) {
+            let readers = self.tracking.borrowed.remove(key);
             self.invalidate_for(readers, key, author, Place::Last, cause);
         }
     }

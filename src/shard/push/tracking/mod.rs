@@ -9,34 +9,32 @@
 //! - As in Redis, the invalidation for a client's own write follows that command's reply, and `BCAST` reports the keys
 //!   of a tick at the end of that tick.
 //! - A flush is reported once, after every shard has completed its part.
-//! - Other clients' writes add at most [`OUTPUT_PAUSE_BYTES`] to the output of a client that does not read.
+//! - Other clients' writes add at most `OUTPUT_PAUSE_BYTES` to the output of a client that does not read.
 //!
 //! Without tracking, a command pays only for the branch on the gates.
 
 mod borrowed;
+mod delivery;
+mod output;
 
 use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
 
-use crate::base::memory::{self, Uncounted};
-use crate::commands::lookup::CommandId;
+pub use output::send_missed_invalidations;
+
 use crate::commands::{Flags, keys};
-use crate::resp::{Args, Out, Proto, Writer};
-use crate::runtime::SocketId;
-use crate::session::client::{Client, PauseReason};
+use crate::resp::Args;
+use crate::session::client::Client;
+use crate::session::table::ClientTable;
+use crate::shard::data::Data;
 use crate::shard::data::key_changes::Author;
-use crate::shard::limits::{OUTPUT_PAUSE_BYTES, TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Message, Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, ShardIo, post_notice, post_notice_to_others};
 use crate::tracking::{
-    self, Messages, Place, Prefixes, Reader, Readers, Reason, Redirect, RouteCache, Settings, Table, Text, Texts,
-    Tracker, Value,
+    Messages, Mode, Place, Prefixes, Reader, Readers, Reason, RouteCache, Settings, Table, Text, Texts, Tracker,
 };
 use crate::types::rng::Rng;
-
-/// The channel on which RESP2 clients receive invalidations.
-const CHANNEL: &str = "__redis__:invalidate";
 
 /// Identifies a FLUSHALL or FLUSHDB: the coordinating shard and its sequence number there.
 pub type FlushId = (usize, u64);
@@ -46,7 +44,7 @@ pub struct Caching {
     /// The readers of each of this shard's keys.
     pub table: Table,
     /// The `BCAST` subscribers of each prefix. Identical on every shard.
-    pub prefixes: Prefixes,
+    prefixes: Prefixes,
     /// Number of this shard's clients that have tracking on.
     pub clients: usize,
     texts: Texts,
@@ -96,6 +94,102 @@ impl Caching {
         !self.table.is_empty() || !self.prefixes.is_empty()
     }
 
+    /// Returns the number of this shard's clients that have tracking on.
+    pub fn client_count(&self) -> usize {
+        self.clients
+    }
+
+    /// Returns the number of `BCAST` prefixes in the node.
+    pub fn prefix_count(&self) -> usize {
+        self.prefixes.len()
+    }
+
+    /// Turns a client's tracking on, or changes its settings. Every shard learns its `BCAST` prefixes.
+    pub fn enable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client, settings: Settings) {
+        let tracker = Tracker { shard: env.id, socket: client.socket };
+        if client.tracking.is_none() {
+            self.clients += 1;
+        }
+        if settings.mode == Mode::Broadcast {
+            self.add_prefixes(tracker, &settings);
+            post_notice_to_others(env, io, || Notice::TracksPrefixes(client.socket, settings.clone()));
+        }
+        env.shared.routes.set(tracker, settings.route(tracker));
+        client.tracks = settings.tracks_reads();
+        client.tracking = Some(Box::new(settings));
+    }
+
+    /// Turns a client's tracking off, and returns whether it was on. As in Redis, its recorded reads stay until the
+    /// keys change, and it is then notified only if it tracks again.
+    pub fn disable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+        let Some(settings) = client.tracking.take() else { return false };
+        let tracker = Tracker { shard: env.id, socket: client.socket };
+        client.tracks = false;
+        env.shared.routes.set(tracker, None);
+        self.clients -= 1;
+        if settings.mode == Mode::Broadcast {
+            self.remove_prefixes(tracker, &settings);
+            post_notice_to_others(env, io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));
+        }
+        true
+    }
+
+    pub fn add_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
+        settings.prefixes.iter().for_each(|prefix| self.prefixes.add(prefix, tracker, settings.noloop));
+    }
+
+    pub fn remove_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
+        settings.prefixes.iter().for_each(|prefix| self.prefixes.remove(prefix, tracker));
+    }
+
+    /// Records that a client has read a command's keys. Owners of borrowed keys are notified before the keys are
+    /// returned, so no change can come in between. Returns whether the command counts as a read.
+    pub(in crate::shard) fn remember_reads(
+        &mut self,
+        env: &Env,
+        data: &mut Data,
+        io: &mut ShardIo,
+        call: &Call,
+        args: &Args<'_>,
+        reader: Reader,
+    ) -> bool {
+        let command = env.commands.get(call.id);
+        if !command.flags.has(Flags::READONLY) || command.flags.has(Flags::PUBSUB) {
+            return false;
+        }
+        let (table, slots, own) = (&mut self.table, &env.slots, env.id);
+        let mut others: Vec<Vec<Box<[u8]>>> = Vec::new();
+        let found = keys::for_each_key(command, args, |index| {
+            let key = args.get(index);
+            match slots.shard_of_key(key) {
+                owner if owner == own => table.remember(key, reader),
+                owner => {
+                    others.resize_with(slots.shard_count(), Vec::new);
+                    others[owner].push(key.into());
+                }
+            }
+        });
+        if found.is_err() {
+            return false; // the handler has already rejected these arguments
+        }
+        for (owner, keys) in others.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
+            self.remember_borrowed_reads(data.borrowed(), call.database, &keys, reader);
+            post_notice(io, owner, Notice::KeysRead { keys, reader });
+        }
+        true
+    }
+
+    /// Records that a client of another shard has read keys of this shard.
+    pub fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
+        keys.iter().for_each(|key| self.table.remember(key, reader));
+    }
+
+    /// Allocates the id of a flush that this shard is about to coordinate.
+    pub fn begin_flush(&mut self, env: &Env) -> FlushId {
+        self.flushes_begun += 1;
+        (env.id, self.flushes_begun)
+    }
+
     fn queue(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
         self.outgoing[to.shard].add(to.socket, reason, place, text);
         self.has_outgoing = true;
@@ -116,65 +210,17 @@ pub enum Cause {
     Eviction,
 }
 
-// On the shard that owns the keys
+/// The tracking state, together with the clients that its invalidations are written to.
+pub struct Invalidator<'a> {
+    pub tracking: &'a mut Caching,
+    pub env: &'a Env,
+    pub clients: &'a mut ClientTable,
+}
 
-impl Shard {
-    /// Records that a client has read a command's keys. Owners of borrowed keys are notified before the keys are
-    /// returned, so no change can come in between.
-    #[cold]
-    pub(in crate::shard) fn remember_reads(&mut self, io: &mut ShardIo, call: &Call, args: &Args<'_>, reader: Reader) {
-        let command = self.env.commands.get(call.id);
-        if !command.flags.has(Flags::READONLY) || command.flags.has(Flags::PUBSUB) {
-            return;
-        }
-        let (table, slots, own) = (&mut self.caching.table, &self.env.slots, self.env.id);
-        let mut others: Vec<Vec<Box<[u8]>>> = Vec::new();
-        let found = keys::for_each_key(command, args, |index| {
-            let key = args.get(index);
-            match slots.shard_of_key(key) {
-                owner if owner == own => table.remember(key, reader),
-                owner => {
-                    others.resize_with(slots.shard_count(), Vec::new);
-                    others[owner].push(key.into());
-                }
-            }
-        });
-        if found.is_err() {
-            return; // the handler has already rejected these arguments
-        }
-        for (owner, keys) in others.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
-            self.remember_borrowed_reads(call.database, &keys, reader);
-            self.notify(io, owner, Notice::KeysRead { keys, reader });
-        }
-        self.on_table_grown();
-    }
-
-    pub(in crate::shard) fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
-        keys.iter().for_each(|key| self.caching.table.remember(key, reader));
-        self.on_table_grown();
-    }
-
-    pub(in crate::shard) fn add_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
-        settings.prefixes.iter().for_each(|prefix| self.caching.prefixes.add(prefix, tracker, settings.noloop));
-        self.set_gates();
-    }
-
-    pub(in crate::shard) fn remove_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
-        settings.prefixes.iter().for_each(|prefix| self.caching.prefixes.remove(prefix, tracker));
-        self.set_gates();
-    }
-
-    /// Turns on change recording and enforces the size limit after the tracking table has grown.
-    fn on_table_grown(&mut self) {
-        if !self.data.keyspace.changes.is_recording() {
-            self.set_gates();
-        }
-        self.enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
-    }
-
+impl Invalidator<'_> {
     /// Invalidates a changed key of this shard. `own` is where the author's invalidation goes, if it has read the key.
-    pub(in crate::shard) fn invalidate(&mut self, key: &[u8], author: Option<Author>, own: Place, cause: Cause) {
-        let readers = self.caching.table.take(key);
+    pub fn invalidate(&mut self, key: &[u8], author: Option<Author>, own: Place, cause: Cause) {
+        let readers = self.tracking.table.take(key);
         self.invalidate_for(readers, key, author, own, cause);
     }
 
@@ -186,14 +232,14 @@ impl Shard {
         own: Place,
         cause: Cause,
     ) {
-        let author = author.map(|(core, socket)| Tracker { shard: core, socket });
-        if !self.caching.prefixes.is_empty() {
+        let author = author.map(|(shard, socket)| Tracker { shard: shard, socket });
+        if !self.tracking.prefixes.is_empty() {
             // As in Redis, an expiry has no author for BCAST, but has one for the readers below.
             let author = if cause == Cause::Command { author } else { None };
-            self.caching.prefixes.record_change(key, author, cause == Cause::Eviction);
+            self.tracking.prefixes.record_change(key, author, cause == Cause::Eviction);
         }
         let Some(readers) = readers else { return };
-        let mut text = self.caching.texts.keys(std::iter::once(key));
+        let mut text = self.tracking.texts.keys(std::iter::once(key));
         text.evicted = cause == Cause::Eviction;
         readers.for_each(|reader| {
             if author == Some(reader.tracker()) && cause != Cause::Eviction {
@@ -204,23 +250,8 @@ impl Shard {
         });
     }
 
-    /// Sends an invalidation to a client, or to the target of its redirection. A client of this shard gets it at once.
-    fn send_invalidation(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
-        let (to, reason, place) = match self.caching.routes.get(&self.env.shared.routes, to) {
-            Some(route) if route.interest.wants(reason) => (route.target, Reason::Redirected(to), Place::First),
-            Some(_) => return,
-            None => (to, reason, place),
-        };
-        if to.shard != self.env.id {
-            return self.caching.queue(to, reason, place, text);
-        }
-        if !self.deliver_to(to.socket, reason, place, text.value()) {
-            self.caching.deferred.add(to.socket, reason, place, text);
-        }
-    }
-
-    /// Evicts up to `most` random keys until the table is within its limit. Their readers receive invalidations.
-    fn enforce_table_limit(&mut self, most: usize) {
+    /// Evicts up to `max_keys` random keys until the table is within its limit. Their readers receive invalidations.
+    pub fn enforce_table_limit(&mut self, max_keys: usize) {
         let limit = self.env.config.tracking_table_max_keys;
         if limit == 0 {
             return;
@@ -229,322 +260,17 @@ impl Shard {
         let shares =
             if self.env.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.env.shared.active_shards() };
         let limit = (limit / shares as u64).max(1) as usize;
-        for _ in 0..most {
-            let caching = &mut self.caching;
-            if caching.table.keys() <= limit {
+        for _ in 0..max_keys {
+            let tracking = &mut *self.tracking;
+            if tracking.table.keys() <= limit {
                 return;
             }
-            if let Some((key, readers)) = caching.table.take_random(caching.rng.next_u64()) {
-                let text = caching.texts.keys(std::iter::once(&*key));
+            if let Some((key, readers)) = tracking.table.take_random(tracking.rng.next_u64()) {
+                let text = tracking.texts.keys(std::iter::once(&*key));
                 readers.for_each(|reader| {
                     self.send_invalidation(reader.tracker(), Reason::Read, Place::After(reader.sequence), &text);
                 });
             }
         }
-    }
-
-    /// Shrinks the table gradually after its limit was lowered, and stops change recording once it is empty. Runs ten
-    /// times per second.
-    pub(in crate::shard) fn maintain_tracking_table(&mut self) {
-        if self.caching.table.is_empty() {
-            if self.data.keyspace.changes.is_recording() {
-                self.set_gates();
-            }
-            return;
-        }
-        self.enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
-    }
-
-    /// Allocates the id of a flush that this shard is about to coordinate.
-    pub(in crate::shard) fn begin_flush(&mut self) -> FlushId {
-        self.caching.flushes_begun += 1;
-        (self.env.id, self.caching.flushes_begun)
-    }
-
-    /// Clears the tracking table and announces that this shard has completed its part of a flush. Earlier replies have
-    /// already been posted, so the notice reaches each shard after them.
-    pub(in crate::shard) fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
-        self.caching.table.clear();
-        self.notify_all(io, || Notice::Flushed(flush));
-    }
-}
-
-// On the shard that owns the connections
-
-impl Shard {
-    /// Counts one more shard as having completed a flush. After the last one, notifies every tracking client.
-    pub(in crate::shard) fn on_flush(&mut self, flush: FlushId) {
-        let flushes = &mut self.caching.flushes;
-        let at = flushes.iter().position(|(known, _)| *known == flush).unwrap_or_else(|| {
-            flushes.push((flush, 0));
-            flushes.len() - 1
-        });
-        flushes[at].1 += 1;
-        if flushes[at].1 < self.env.slots.shard_count() {
-            return;
-        }
-        flushes.swap_remove(at);
-        if self.caching.clients == 0 {
-            return;
-        }
-        let tracks = self.clients.iter().filter(|connection| connection.client.tracking.is_some());
-        let sockets: Vec<SocketId> = tracks.map(|connection| connection.client.socket).collect();
-        for socket in sockets {
-            self.with_connection(socket, |shard, connection| {
-                shard.invalidate_or_redirect(&mut connection.client, Place::Last, Value::Anything)
-            });
-        }
-    }
-
-    /// Finishes a tracking client's command: sends invalidations for its own writes after the reply, and clears CLIENT
-    /// CACHING.
-    #[cold]
-    pub(in crate::shard) fn after_command(&mut self, client: &mut Client, id: CommandId) {
-        if client.paused_by.has(PauseReason::WORKING) {
-            return; // the command is still running
-        }
-        client.output.replies.skip_sequence();
-        self.end_caching(client, Some(id));
-        if client.output.muted {
-            return; // the output is about to be truncated, which would drop the message
-        }
-        let mine = self.caching.deferred.take_for(client.socket, self.caching.deferred_checked);
-        self.caching.deferred_checked = self.caching.deferred.len();
-        for (notice, value) in mine.iter().flat_map(Messages::iter) {
-            self.deliver_if_interested(client, notice.reason, notice.place, value);
-        }
-    }
-
-    /// Finishes a command whose reply was delayed: appends the pushes held meanwhile, and clears CLIENT CACHING.
-    #[cold]
-    pub(in crate::shard) fn after_delayed_reply(&mut self, client: &mut Client, reason: PauseReason) {
-        if let Some(held) = client.output.held.take() {
-            self.clients.ensure_output_buffer(client);
-            client.output.ready.append(&held);
-        }
-        client.output.replies.skip_sequence();
-        // After a MULTI block, the client's last command is EXEC, not the last queued command.
-        let id = if reason.has(PauseReason::TRANSACTION) { None } else { client.traffic.last_command };
-        self.end_caching(client, id);
-    }
-
-    /// Clears CLIENT CACHING, which applies to the next command or MULTI block, not counting CLIENT itself.
-    pub(in crate::shard) fn end_caching(&mut self, client: &mut Client, id: Option<CommandId>) {
-        let Some(settings) = &mut client.tracking else { return };
-        if settings.caching
-            && !client.session.modes.in_multi
-            && !id.is_some_and(|id| self.env.commands.full_name(id).starts_with("client"))
-        {
-            settings.caching = false;
-            client.tracks = settings.tracks_reads();
-        }
-    }
-
-    /// Posts and delivers the invalidations that are pending at the end of the tick.
-    pub(in crate::shard) fn flush_invalidations(&mut self, io: &mut ShardIo) {
-        self.post_invalidations(io);
-        self.receive_invalidations(io);
-    }
-
-    /// Puts the invalidations for other shards into their inboxes. Must run before any message or reply leaves this
-    /// shard.
-    #[inline]
-    pub(in crate::shard) fn post_invalidations(&mut self, io: &mut ShardIo) {
-        if self.caching.has_outgoing | !self.caching.prefixes.has_no_changes() {
-            self.fill_inboxes(io);
-        }
-    }
-
-    #[cold]
-    fn fill_inboxes(&mut self, io: &mut ShardIo) {
-        let (mut prefixes, mut texts) =
-            (std::mem::take(&mut self.caching.prefixes), std::mem::take(&mut self.caching.texts));
-        prefixes.drain_changes(&mut texts, |to, text| self.send_invalidation(to, Reason::Broadcast, Place::Last, text));
-        (self.caching.prefixes, self.caching.texts) = (prefixes, texts);
-        self.caching.has_outgoing = false;
-        for (core, outgoing) in self.caching.outgoing.iter_mut().enumerate() {
-            if !outgoing.is_empty() && self.env.shared.of(core).inbox.put(std::mem::take(outgoing)) {
-                io.post(core, Message::InvalidationsPending);
-            }
-        }
-    }
-
-    /// Delivers pending invalidations to this shard's clients. Must run before each request and each message is
-    /// handled, since either may be a consequence of the write.
-    #[inline]
-    pub(in crate::shard) fn receive_invalidations(&mut self, io: &mut ShardIo) {
-        if self.env.shared.of(self.env.id).inbox.is_filled() | !self.caching.deferred.is_empty() {
-            self.empty_inbox(io);
-        }
-    }
-
-    #[cold]
-    fn empty_inbox(&mut self, io: &mut ShardIo) {
-        let inbox = &self.env.shared.of(self.env.id).inbox;
-        let arrived = if inbox.is_filled() { inbox.take() } else { Vec::new() };
-        let deferred = std::mem::take(&mut self.caching.deferred);
-        self.caching.deferred_checked = 0;
-        for (notice, value) in std::iter::once(&deferred).chain(&arrived).flat_map(Messages::iter) {
-            let tracking::Notice { socket, reason, place, .. } = *notice;
-            if !self.deliver_to(socket, reason, place, value)
-                && let Reason::Redirected(origin) = reason
-            {
-                self.notify(io, origin.shard, Notice::RedirectLost(origin.socket));
-            }
-        }
-    }
-
-    pub(in crate::shard) fn on_redirect_lost(&mut self, socket: SocketId) {
-        self.with_connection(socket, |shard, connection| shard.lose_redirect(&mut connection.client));
-    }
-
-    /// Gives a client of this shard an invalidation. Returns false if it has quit, is gone, or is running a command.
-    fn deliver_to(&mut self, socket: SocketId, reason: Reason, place: Place, value: Value<'_>) -> bool {
-        let delivered = self.with_connection(socket, |shard, connection| {
-            let listens = !connection.client.paused_by.has(PauseReason::ENDING);
-            if listens {
-                shard.deliver_if_interested(&mut connection.client, reason, place, value);
-            }
-            listens
-        });
-        delivered.unwrap_or(false)
-    }
-
-    /// Delivers an invalidation if the client is a redirection target or still tracks in the matching mode.
-    fn deliver_if_interested(&mut self, client: &mut Client, reason: Reason, place: Place, value: Value<'_>) {
-        if matches!(reason, Reason::Redirected(_)) {
-            self.push_invalidation(client, place, value);
-        } else if client.tracking.as_ref().is_some_and(|settings| settings.interest().wants(reason)) {
-            self.invalidate_or_redirect(client, place, value);
-        }
-    }
-
-    /// Sends an invalidation to a tracking client, or to its redirection target.
-    fn invalidate_or_redirect(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
-        let Some(settings) = &client.tracking else { return };
-        let Some(Redirect { target, .. }) = settings.redirect else {
-            if client.session.proto == Proto::Resp3 {
-                self.push_invalidation(client, place, value);
-            }
-            return;
-        };
-        // As in Redis, a null is encoded in the tracking client's protocol, not the target's.
-        let value = match value {
-            Value::Anything => Value::Text(null(client.session.proto)),
-            Value::Text(_) | Value::Evicted(_) => value,
-        };
-        let origin = Tracker { shard: self.env.id, socket: client.socket };
-        let reason = Reason::Redirected(origin);
-        match (target, value) {
-            (Some(target), _) if target == origin => self.push_invalidation(client, place, value),
-            (Some(target), _) if target.shard == self.env.id => {
-                if !self.deliver_to(target.socket, reason, Place::First, value) {
-                    self.lose_redirect(client);
-                }
-            }
-            (Some(target), Value::Text(text) | Value::Evicted(text)) => {
-                let mut text = self.caching.texts.text(text.to_vec());
-                text.evicted = matches!(value, Value::Evicted(_));
-                self.caching.queue(target, reason, Place::First, &text);
-            }
-            (Some(_), Value::Anything) | (None, _) => self.lose_redirect(client),
-        }
-    }
-
-    /// Invalidates everything for a client that missed invalidations while its output was full. Its commands were
-    /// paused too.
-    #[cold]
-    pub(in crate::shard) fn send_missed_invalidations(&mut self, client: &mut Client) {
-        client.output.missed_invalidations = false;
-        self.push_invalidation(client, Place::Last, Value::Anything);
-    }
-
-    /// Writes an invalidation in the form that the client understands, if there is one.
-    fn push_invalidation(&mut self, client: &mut Client, place: Place, value: Value<'_>) {
-        if client.output.missed_invalidations {
-            return;
-        }
-        if client.output_bytes() > OUTPUT_PAUSE_BYTES {
-            client.output.missed_invalidations = true;
-            return self.clients.mark_for_flush(client);
-        }
-        let before = memory::thread_bytes();
-        let ahead = match value {
-            Value::Evicted(text) => Some(Uncounted::reserve(client.output_bytes() + 2 * text.len())),
-            Value::Text(_) | Value::Anything => None,
-        };
-        let value = match value {
-            Value::Text(text) | Value::Evicted(text) => text,
-            Value::Anything => null(client.session.proto),
-        };
-        if client.session.proto == Proto::Resp3 {
-            self.push(client, place, |out| {
-                out.push(2);
-                out.bulk_str("invalidate");
-                out.raw(value);
-            });
-        } else if client.subscribed {
-            self.push(client, place, |out| {
-                out.array(3);
-                out.bulk_str("message");
-                out.bulk_str(CHANNEL);
-                out.raw(value);
-            });
-        }
-        // Once the output holds evicted keys, any growth is attributed to them, whichever message triggers it.
-        if ahead.is_some() || !client.output.uncounted.is_empty() {
-            client.output.uncounted.add_since(before);
-        }
-    }
-
-    /// Reports a broken redirection: a message was lost because its target has disconnected.
-    fn lose_redirect(&mut self, client: &mut Client) {
-        let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
-        redirect.target = None;
-        let id = redirect.id as i64;
-        self.env.shared.routes.set(Tracker { shard: self.env.id, socket: client.socket }, None);
-        if client.session.proto == Proto::Resp3 {
-            self.push(client, Place::Last, |out| {
-                out.push(2);
-                out.bulk_str("tracking-redir-broken");
-                out.int(id);
-            });
-        }
-    }
-
-    /// Writes a push into a client's output, never inside a reply.
-    fn push(&mut self, client: &mut Client, place: Place, write: impl FnOnce(&mut Writer<'_>)) {
-        if client.output.overflowed || client.paused_by.has(PauseReason::ENDING) {
-            return;
-        }
-        let proto = client.session.proto;
-        let write = |out: &mut Out| write(&mut Writer::new(out, proto));
-        let half_answered = client.block.running.as_mut().filter(|_| client.session.modes.in_block);
-        // The reply of a task or transaction has no entry in the reply queue, and counts as the next reply.
-        let follows_work = client.paused_by.has(PauseReason::WORKING)
-            && (place == Place::Last || place == Place::After(client.output.replies.next_sequence()));
-        match (half_answered, place) {
-            (Some(block), _) => write(&mut block.deferred_pushes),
-            _ if follows_work => write(client.output.held.get_or_insert_default()),
-            (None, Place::Last) => self.clients.write(client, write),
-            (None, Place::After(sequence)) if client.output.replies.contains(sequence) => {
-                client.output.replies.insert_after(sequence, write);
-            }
-            (None, Place::First | Place::After(_)) => {
-                self.clients.ensure_output_buffer(client);
-                write(&mut client.output.ready);
-            }
-        }
-        let limits = &self.env.config.client_output_buffer_limit;
-        let limit = if client.subscribed { limits.pubsub } else { limits.normal };
-        client.output.overflowed = limit.hard_bytes > 0 && client.output_bytes() as u64 > limit.hard_bytes;
-        self.clients.mark_for_flush(client);
-    }
-}
-
-fn null(proto: Proto) -> &'static [u8] {
-    match proto {
-        Proto::Resp2 => b"$-1\r\n",
-        Proto::Resp3 => b"_\r\n",
     }
 }

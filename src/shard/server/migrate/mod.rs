@@ -23,7 +23,8 @@ use crate::commands::{Error, Outcome};
 use crate::keyspace::EventClass;
 use crate::rdb::{self, Compression};
 use crate::resp::{Out, OwnedArgs};
-use crate::shard::Shard;
+use crate::shard::Env;
+use crate::shard::data::Data;
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply};
 use crate::types::numbers::parse_u64;
@@ -99,10 +100,12 @@ struct Batch {
 impl Transfer<'_> {
     async fn send_all(&mut self, keys: Vec<(usize, Vec<Key>)>) -> Outcome {
         let (database, replace) = (self.call.database, self.options.replace);
-        for (core, keys) in keys {
+        for (owner, keys) in keys {
             let mut keys = keys.into_iter();
             while keys.len() > 0 {
-                let dumped = self.call.on(core, move |shard, _| (shard.dump_keys(database, &mut keys, replace), keys));
+                let dumped = self.call.on(owner, move |shard, _| {
+                    (dump_keys(&shard.env, &mut shard.data, database, &mut keys, replace), keys)
+                });
                 let batch;
                 (batch, keys) = dumped.await.ok_or(SHUTTING_DOWN)?;
                 if !batch.keys.is_empty() {
@@ -187,9 +190,9 @@ async fn delete(call: &Call, keys: &[Key]) -> Outcome {
     }
     let (database, author) = (call.database, call.sender);
     let keys = keys.iter().map(Vec::as_slice);
-    for (core, keys) in group_by_shard(call, keys.clone()) {
-        let deleted = call.on(core, move |shard, io| {
-            shard.delete_migrated(database, &keys);
+    for (owner, keys) in group_by_shard(call, keys.clone()) {
+        let deleted = call.on(owner, move |shard, io| {
+            delete_migrated(&shard.env, &mut shard.data, database, &keys);
             shard.process_key_changes(io, Some(author));
         });
         deleted.await.ok_or(SHUTTING_DOWN)?;
@@ -199,34 +202,32 @@ async fn delete(call: &Call, keys: &[Key]) -> Outcome {
     Ok(())
 }
 
-impl Shard {
-    /// Serialises keys from `keys` until a batch is full, skipping those that do not exist.
-    fn dump_keys(&mut self, database: usize, keys: &mut vec::IntoIter<Key>, replace: bool) -> Batch {
-        let name: &[u8] = if self.env.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let (compression, now_ms) = (Compression::from_directive(self.env.config.rdbcompression), self.env.now_ms);
-        let mut view = self.data.view(database, now_ms, false);
-        let mut batch = Batch::default();
-        while batch.commands.bytes() < MIGRATE_BATCH_BYTES
-            && let Some(key) = keys.next()
-        {
-            let Some(taken) = view.exists(&key).then(|| view.copy(&key)).flatten() else { continue };
-            // Relative, since the target's clock may differ; 0 stands for no expiry.
-            let ttl_ms = taken.expire_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms).max(1)).to_string();
-            let payload = rdb::dump(&taken.value, compression);
-            let words = [name, &key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
-            batch.commands.push(if replace { &words } else { &words[..4] });
-            batch.keys.push(key);
-        }
-        batch
+/// Serialises keys from `keys` until a batch is full, skipping those that do not exist.
+fn dump_keys(env: &Env, data: &mut Data, database: usize, keys: &mut vec::IntoIter<Key>, replace: bool) -> Batch {
+    let name: &[u8] = if env.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
+    let (compression, now_ms) = (Compression::from_directive(env.config.rdbcompression), env.now_ms);
+    let mut view = data.view(database, now_ms, false);
+    let mut batch = Batch::default();
+    while batch.commands.bytes() < MIGRATE_BATCH_BYTES
+        && let Some(key) = keys.next()
+    {
+        let Some(taken) = view.exists(&key).then(|| view.copy(&key)).flatten() else { continue };
+        // Relative, since the target's clock may differ; 0 stands for no expiry.
+        let ttl_ms = taken.expire_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms).max(1)).to_string();
+        let payload = rdb::dump(&taken.value, compression);
+        let words = [name, &key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
+        batch.commands.push(if replace { &words } else { &words[..4] });
+        batch.keys.push(key);
     }
+    batch
+}
 
-    fn delete_migrated(&mut self, database: usize, keys: &[Key]) {
-        for key in keys {
-            let mut view = self.data.view(database, self.env.now_ms, false);
-            if view.discard(key) {
-                view.event(key, EventClass::Generic, "del");
-                self.data.changes += 1;
-            }
+fn delete_migrated(env: &Env, data: &mut Data, database: usize, keys: &[Key]) {
+    for key in keys {
+        let mut view = data.view(database, env.now_ms, false);
+        if view.discard(key) {
+            view.event(key, EventClass::Generic, "del");
+            data.changes += 1;
         }
     }
 }

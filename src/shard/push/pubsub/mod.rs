@@ -1,0 +1,163 @@
+//! Pub/sub on one shard: its subscriptions, the batches for other shards, and the publishes that wait for their counts.
+//!
+//! [`Publisher`] writes a message to local subscribers, and posts it once to each other shard that has subscribers.
+//!
+//! Invariants
+//! - Messages published by one shard reach a subscriber in publication order.
+//! - The reply to a publish is sent once the message is in the output of every subscriber on every shard. A message
+//!   published after that reply, on any shard, cannot overtake it.
+//! - A message is encoded once per protocol. A large payload is shared by all receivers.
+//! - A message that the running client publishes to itself follows its command's reply. No message is written inside a
+//!   reply.
+
+mod batch;
+mod deferred;
+mod publish;
+mod subscriptions;
+
+use slab::Slab;
+
+pub use batch::Publications;
+pub use publish::Publisher;
+pub use subscriptions::{announce_to_others, confirm_from_task};
+
+use self::deferred::Deferred;
+use crate::pubsub::{Kind, Registry};
+use crate::resp::{Mark, Out, Proto, Writer};
+use crate::runtime::SocketId;
+use crate::session::client::Client;
+use crate::session::table::ClientTable;
+use crate::shard::limits::{GATHER_SUBSCRIBERS, GATHER_TICKS, SPARE_BUFFERS};
+use crate::shard::{Env, Message, ShardIo};
+
+/// A publish whose reply waits for other shards.
+struct PendingPublish {
+    socket: SocketId,
+    /// Position in the publisher's reply queue.
+    sequence: u32,
+    receivers: i64,
+    /// Number of shards that have not answered yet.
+    pending_shards: usize,
+}
+
+/// Per-shard pub/sub state.
+pub struct PubSub {
+    pub registry: Registry,
+    outgoing: Vec<Option<Box<Publications>>>,
+    #[allow(clippy::vec_box)] // they travel boxed
+    spare: Vec<Box<Publications>>,
+    waiting: Slab<PendingPublish>,
+    /// Subscribers with unsent messages.
+    pushed: Vec<SocketId>,
+    /// Whether any message was pushed in this tick.
+    pushed_this_tick: bool,
+    /// Number of ticks for which pushed messages have been held for batching.
+    gathered: u32,
+    /// Subscriber count of the current message, by shard.
+    reach: Vec<u32>,
+    /// Reusable buffers for the current message, one per protocol.
+    encoded: [Out; 2],
+    deferred: Deferred,
+}
+
+fn index(proto: Proto) -> usize {
+    match proto {
+        Proto::Resp2 => 0,
+        Proto::Resp3 => 1,
+    }
+}
+
+impl PubSub {
+    pub fn new(here: usize) -> PubSub {
+        PubSub {
+            registry: Registry::new(here, 0),
+            outgoing: Vec::new(),
+            spare: Vec::new(),
+            waiting: Slab::new(),
+            pushed: Vec::new(),
+            pushed_this_tick: false,
+            gathered: 0,
+            reach: Vec::new(),
+            encoded: Default::default(),
+            deferred: Deferred::default(),
+        }
+    }
+
+    pub fn set_shards(&mut self, shards: usize) {
+        self.registry.set_shards(shards);
+        self.outgoing.resize_with(shards, || None);
+        self.reach.resize(shards, 0);
+    }
+
+    /// Returns how many subscribers would receive a message, based on the counts that other shards have announced.
+    pub fn receivers(&mut self, kind: Kind, channel: &[u8]) -> i64 {
+        let mut receivers = 0;
+        self.registry.for_each_match(kind, channel, |_, topic| {
+            receivers += topic.counts().iter().map(|count| i64::from(*count)).sum::<i64>()
+        });
+        receivers
+    }
+
+    /// Schedules subscribers with pushed messages for sending. Sending to many subscribers costs far more than polling
+    /// for more messages, so it waits for a tick without new messages, up to `GATHER_TICKS`.
+    pub fn send_pushed(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+        let more = std::mem::take(&mut self.pushed_this_tick);
+        if more && self.pushed.len() >= GATHER_SUBSCRIBERS && self.gathered < GATHER_TICKS {
+            self.gathered += 1;
+            return io.tick_again();
+        }
+        self.gathered = 0;
+        clients.flush_later(self.pushed.drain(..));
+    }
+
+    /// Posts the messages published in this tick to the other shards.
+    pub fn post(&mut self, io: &mut ShardIo) {
+        for shard in 0..self.outgoing.len() {
+            self.post_to(io, shard);
+        }
+    }
+
+    fn post_to(&mut self, io: &mut ShardIo, shard: usize) {
+        if let Some(batch) = self.outgoing[shard].take() {
+            io.post(shard, Message::Publications(batch));
+        }
+    }
+
+    /// Adds another shard's receiver counts, and sends the replies that were waiting only for that shard.
+    pub fn on_published(&mut self, env: &Env, clients: &mut ClientTable, mut batch: Box<Publications>) {
+        for (ticket, received) in batch.counts() {
+            let Some(waiting) = self.waiting.get_mut(ticket) else { continue };
+            waiting.receivers += i64::from(received);
+            waiting.pending_shards -= 1;
+            if waiting.pending_shards == 0 {
+                let waiting = self.waiting.remove(ticket);
+                self.answer_publish(env, clients, &waiting);
+            }
+        }
+        batch.clear();
+        if self.spare.len() < SPARE_BUFFERS && batch.is_reusable() {
+            self.spare.push(batch);
+        }
+    }
+
+    fn answer_publish(&mut self, env: &Env, clients: &mut ClientTable, waiting: &PendingPublish) {
+        let reply = &mut self.encoded[0];
+        reply.clear();
+        // The publisher may be gone.
+        clients.with_client(waiting.socket, |clients, client| {
+            Writer::new(reply, client.session.proto).int(waiting.receivers);
+            clients.ensure_output_buffer(client);
+            let output = &mut client.output;
+            output.replies.answer(waiting.sequence, reply, Mark::default()..reply.end(), &mut output.ready);
+            clients.on_remote_reply(&env.commands, client);
+        });
+    }
+}
+
+/// Sends a client an out-of-band message.
+pub fn push_message(env: &Env, clients: &mut ClientTable, client: &mut Client, message: &Out) {
+    clients.ensure_output_buffer(client);
+    if client.push(message, env.config.client_output_buffer_limit.pubsub.hard_bytes) {
+        clients.flush_later([client.socket]);
+    }
+}

@@ -1,0 +1,174 @@
+//! Publishing: writes a message to this shard's subscribers, and batches it for each other shard that has subscribers.
+
+use bytes::Bytes;
+
+use super::batch::Payload;
+use super::{PendingPublish, PubSub, Publications, index};
+use crate::keyspace::EventClass;
+use crate::observe::slot_stats::{SlotStats, Usage};
+use crate::pubsub::Kind;
+use crate::resp::{ATTACH_MIN_BYTES, Args, Out, Proto, Writer};
+use crate::session::client::Client;
+use crate::session::table::ClientTable;
+use crate::shard::limits::KEEP_BUFFER_BYTES;
+use crate::shard::{Env, Message, ShardIo};
+use crate::slots::slot_of;
+
+/// The pub/sub state, together with the parts that a published message is written to and counted in.
+pub struct Publisher<'a> {
+    pub pubsub: &'a mut PubSub,
+    pub env: &'a Env,
+    pub clients: &'a mut ClientTable,
+    pub slot_stats: &'a mut SlotStats,
+}
+
+impl Publisher<'_> {
+    /// Publishes the message of a client's PUBLISH or SPUBLISH. Returns the receiver count, or `None` if other shards
+    /// have subscribers. [`PubSub::on_published`] then writes the reply.
+    pub fn publish_for(&mut self, io: &mut ShardIo, client: &mut Client, kind: Kind, args: &Args<'_>) -> Option<i64> {
+        let channel = args.get(1);
+        let large = args.get(2).len() >= ATTACH_MIN_BYTES;
+        let shared = large.then(|| args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2))));
+        let payload = shared.as_ref().map_or(Payload::small(args.get(2)), Payload::shared);
+        let receivers = i64::from(self.publish_here(kind, channel, payload));
+        if !self.reaches_others() {
+            return Some(receivers);
+        }
+        let sequence = client.output.replies.wait_for_publish(self.env.id, client.output.muted);
+        client.output.replies.add_request_bytes(args.get(2).len());
+        let waiting = PendingPublish { socket: client.socket, sequence, receivers, pending_shards: 0 };
+        let ticket = self.pubsub.waiting.insert(waiting);
+        self.pubsub.waiting[ticket].pending_shards = self.publish_elsewhere(io, kind, channel, payload, Some(ticket));
+        None
+    }
+
+    /// Publishes without waiting, for transactions, scripts and keyspace events. Returns the receiver count, trusting
+    /// the counts that other shards have announced.
+    pub fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
+        let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| Bytes::copy_from_slice(payload));
+        let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
+        let receivers = i64::from(self.publish_here(kind, channel, payload));
+        self.publish_elsewhere(io, kind, channel, payload, None);
+        let others = self.pubsub.reach.iter().enumerate().filter(|(shard, _)| *shard != self.env.id);
+        receivers + others.map(|(_, count)| i64::from(*count)).sum::<i64>()
+    }
+
+    /// Publishes a keyspace event, if `notify-keyspace-events` enables it.
+    pub fn publish_event(&mut self, io: &mut ShardIo, db: u16, class: EventClass, name: &str, key: &[u8]) {
+        let wanted = self.env.config.notify_keyspace_events;
+        if !wanted.has(class) || self.pubsub.registry.is_empty() {
+            return;
+        }
+        let channel =
+            |form: &str, rest: &[u8]| [form.as_bytes(), b"@", db.to_string().as_bytes(), b"__:", rest].concat();
+        if wanted.has_keyspace() {
+            self.publish_now(io, Kind::Channel, &channel("__keyspace", key), name.as_bytes());
+        }
+        if wanted.has_keyevent() {
+            self.publish_now(io, Kind::Channel, &channel("__keyevent", name.as_bytes()), key);
+        }
+    }
+
+    /// Delivers another shard's publications to this shard's subscribers.
+    pub fn on_publications(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Publications>) {
+        batch.deliver(|kind, channel, payload| self.publish_here(kind, channel, payload));
+        if batch.is_awaited() {
+            io.post(from, Message::Published(batch));
+        }
+    }
+
+    /// Writes a message to this shard's subscribers and returns their number. Leaves every shard's subscriber count in
+    /// `reach`.
+    fn publish_here(&mut self, kind: Kind, channel: &[u8], payload: Payload<'_>) -> u32 {
+        let Publisher { pubsub, env, clients, slot_stats } = self;
+        let PubSub { registry, reach, encoded, deferred, pushed, pushed_this_tick, .. } = pubsub;
+        let limit = env.config.client_output_buffer_limit.pubsub.hard_bytes;
+        let mut receivers = 0;
+        reach.fill(0);
+        registry.for_each_match(kind, channel, |pattern, topic| {
+            reach.iter_mut().zip(topic.counts()).for_each(|(sum, count)| *sum += count);
+            encoded.iter_mut().for_each(Out::clear);
+            for socket in topic.subscribers() {
+                receivers += 1;
+                match clients.with_output(socket) {
+                    Some(client) => {
+                        let message = &mut encoded[index(client.session.proto)];
+                        if message.is_empty() {
+                            encode(message, client.session.proto, kind, pattern, channel, payload);
+                        }
+                        if client.push(message, limit) {
+                            pushed.push(socket);
+                        }
+                        *pushed_this_tick = true;
+                    }
+                    // The running client is the only subscriber that is absent from the connection table.
+                    None => {
+                        let own = deferred.of(socket);
+                        for proto in [Proto::Resp2, Proto::Resp3] {
+                            encode(&mut own[index(proto)], proto, kind, pattern, channel, payload);
+                        }
+                    }
+                }
+            }
+        });
+        if slot_stats.is_enabled() && kind == Kind::ShardChannel && receivers > 0 {
+            // A message has the same length in both protocols.
+            let bytes_out = encoded.iter().map(Out::len).max().unwrap_or(0) as u64 * u64::from(receivers);
+            slot_stats.add(slot_of(channel), Usage { bytes_out, ..Usage::default() });
+        }
+        for out in encoded {
+            // Do not retain a shared payload or a large buffer.
+            out.clear();
+            if out.buf.capacity() > KEEP_BUFFER_BYTES {
+                *out = Out::default();
+            }
+        }
+        receivers
+    }
+
+    /// Adds a message to the batch for each other shard that has subscribers. Returns the number of those shards.
+    fn publish_elsewhere(
+        &mut self,
+        io: &mut ShardIo,
+        kind: Kind,
+        channel: &[u8],
+        payload: Payload<'_>,
+        ticket: Option<usize>,
+    ) -> usize {
+        let mut shards = 0;
+        for shard in 0..self.pubsub.reach.len() {
+            if shard == self.env.id || self.pubsub.reach[shard] == 0 {
+                continue;
+            }
+            shards += 1;
+            let PubSub { outgoing, spare, .. } = &mut *self.pubsub;
+            let batch = outgoing[shard].get_or_insert_with(|| spare.pop().unwrap_or_default());
+            batch.push(kind, channel, payload, ticket);
+            if batch.is_full() {
+                self.pubsub.post_to(io, shard);
+            }
+        }
+        shards
+    }
+
+    fn reaches_others(&self) -> bool {
+        self.pubsub.reach.iter().enumerate().any(|(shard, count)| shard != self.env.id && *count > 0)
+    }
+}
+
+fn encode(out: &mut Out, proto: Proto, kind: Kind, pattern: Option<&Bytes>, channel: &[u8], payload: Payload<'_>) {
+    let mut out = Writer::new(out, proto);
+    match pattern {
+        Some(pattern) => {
+            out.push(4);
+            out.bulk_str("pmessage");
+            out.bulk(pattern);
+        }
+        None => {
+            out.push(3);
+            out.bulk_str(if kind == Kind::ShardChannel { "smessage" } else { "message" });
+        }
+    }
+    out.bulk(channel);
+    payload.write(&mut out);
+}

@@ -1,0 +1,115 @@
+//! Writes invalidations into one client's output, at the right place among its replies.
+
+use crate::base::memory::{self, Uncounted};
+use crate::resp::{Out, Proto, Writer};
+use crate::session::client::{Client, PauseReason};
+use crate::session::table::ClientTable;
+use crate::shard::Env;
+use crate::shard::limits::OUTPUT_PAUSE_BYTES;
+use crate::tracking::{Place, Tracker, Value};
+
+/// The channel on which RESP2 clients receive invalidations.
+const CHANNEL: &str = "__redis__:invalidate";
+
+/// Invalidates everything for a client that missed invalidations while its output was full. Its commands were
+/// paused too.
+#[cold]
+pub fn send_missed_invalidations(env: &Env, clients: &mut ClientTable, client: &mut Client) {
+    client.output.missed_invalidations = false;
+    push_invalidation(env, clients, client, Place::Last, Value::Anything);
+}
+
+/// Writes an invalidation in the form that the client understands, if there is one.
+pub(super) fn push_invalidation(
+    env: &Env,
+    clients: &mut ClientTable,
+    client: &mut Client,
+    place: Place,
+    value: Value<'_>,
+) {
+    if client.output.missed_invalidations {
+        return;
+    }
+    if client.output_bytes() > OUTPUT_PAUSE_BYTES {
+        client.output.missed_invalidations = true;
+        return clients.mark_for_flush(client);
+    }
+    let before = memory::thread_bytes();
+    let ahead = match value {
+        Value::Evicted(text) => Some(Uncounted::reserve(client.output_bytes() + 2 * text.len())),
+        Value::Text(_) | Value::Anything => None,
+    };
+    let value = match value {
+        Value::Text(text) | Value::Evicted(text) => text,
+        Value::Anything => null(client.session.proto),
+    };
+    if client.session.proto == Proto::Resp3 {
+        push(env, clients, client, place, |out| {
+            out.push(2);
+            out.bulk_str("invalidate");
+            out.raw(value);
+        });
+    } else if client.subscribed {
+        push(env, clients, client, place, |out| {
+            out.array(3);
+            out.bulk_str("message");
+            out.bulk_str(CHANNEL);
+            out.raw(value);
+        });
+    }
+    // Once the output holds evicted keys, any growth is attributed to them, whichever message triggers it.
+    if ahead.is_some() || !client.output.uncounted.is_empty() {
+        client.output.uncounted.add_since(before);
+    }
+}
+
+/// Reports a broken redirection: a message was lost because its target has disconnected.
+pub(super) fn lose_redirect(env: &Env, clients: &mut ClientTable, client: &mut Client) {
+    let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
+    redirect.target = None;
+    let id = redirect.id as i64;
+    env.shared.routes.set(Tracker { shard: env.id, socket: client.socket }, None);
+    if client.session.proto == Proto::Resp3 {
+        push(env, clients, client, Place::Last, |out| {
+            out.push(2);
+            out.bulk_str("tracking-redir-broken");
+            out.int(id);
+        });
+    }
+}
+
+/// Writes a push into a client's output, never inside a reply.
+fn push(env: &Env, clients: &mut ClientTable, client: &mut Client, place: Place, write: impl FnOnce(&mut Writer<'_>)) {
+    if client.output.overflowed || client.paused_by.has(PauseReason::ENDING) {
+        return;
+    }
+    let proto = client.session.proto;
+    let write = |out: &mut Out| write(&mut Writer::new(out, proto));
+    let half_answered = client.block.running.as_mut().filter(|_| client.session.modes.in_block);
+    // The reply of a task or transaction has no entry in the reply queue, and counts as the next reply.
+    let follows_work = client.paused_by.has(PauseReason::WORKING)
+        && (place == Place::Last || place == Place::After(client.output.replies.next_sequence()));
+    match (half_answered, place) {
+        (Some(block), _) => write(&mut block.deferred_pushes),
+        _ if follows_work => write(client.output.held.get_or_insert_default()),
+        (None, Place::Last) => clients.write(client, write),
+        (None, Place::After(sequence)) if client.output.replies.contains(sequence) => {
+            client.output.replies.insert_after(sequence, write);
+        }
+        (None, Place::First | Place::After(_)) => {
+            clients.ensure_output_buffer(client);
+            write(&mut client.output.ready);
+        }
+    }
+    let limits = &env.config.client_output_buffer_limit;
+    let limit = if client.subscribed { limits.pubsub } else { limits.normal };
+    client.output.overflowed = limit.hard_bytes > 0 && client.output_bytes() as u64 > limit.hard_bytes;
+    clients.mark_for_flush(client);
+}
+
+pub(super) fn null(proto: Proto) -> &'static [u8] {
+    match proto {
+        Proto::Resp2 => b"$-1\r\n",
+        Proto::Resp3 => b"_\r\n",
+    }
+}
