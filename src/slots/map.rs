@@ -104,6 +104,11 @@ impl SlotMap {
         self.shards
     }
 
+    /// Returns the number of slots on each shard.
+    pub fn slot_counts(&self) -> Vec<usize> {
+        (0..self.shard_count()).map(|shard| self.slots_of(shard).len()).collect()
+    }
+
     /// Returns the number of shards up to and including the last one that owns a slot.
     pub fn shards_in_use(&self) -> usize {
         self.runs().map(|(_, shard)| shard + 1).max().unwrap_or(0)

@@ -10,6 +10,7 @@
 use std::rc::Rc;
 
 use super::route::{Demand, Presence, Redirect, Served, View, moves_keys};
+use super::{ClusterPart, is_bus_behind};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Outcome, sort};
@@ -17,12 +18,13 @@ use crate::resp::Args;
 use crate::session::Routing;
 use crate::session::batch::{Batch, Origin};
 use crate::session::client::{Client, PauseReason};
+use crate::shard::data::Data;
 use crate::shard::mesh::tasks;
 use crate::shard::pipeline::call::Call;
 use crate::shard::pipeline::dispatch::Step;
 use crate::shard::pipeline::lookahead::Known;
 use crate::shard::role::Role;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::slots::{SlotSet, slot_of};
 use crate::transaction::checkout::for_each_claim;
 
@@ -45,9 +47,8 @@ pub struct ScriptSlots {
 /// A command with its database.
 type Invocation<'a> = (CommandId, Args<'a>, usize);
 
+/// The checks on arrival.
 impl Shard {
-    // On arrival
-
     /// The cluster mode variant of [`Shard::execute_command`].
     #[inline(never)]
     pub(in crate::shard) fn execute_in_cluster(
@@ -86,12 +87,12 @@ impl Shard {
         known: Known,
     ) -> Option<Step> {
         if client.session.modes.from_primary
-            || known.slot.is_some_and(|slot| self.is_replica_read(id, slot, client.routing))
+            || known.slot.is_some_and(|slot| self.cluster.is_replica_read(&self.env, id, slot, client.routing))
         {
             return None;
         }
         let demand = match &client.block.queued {
-            Some(multi) if id == self.dispatch.exec_id => self.demand_of_block(&multi.batch),
+            Some(multi) if id == self.dispatch.exec_id => demand_of_block(&self.env, &multi.batch),
             _ => Demand::of(command, args),
         };
         let slot = demand.ok().and_then(|demand| demand.slot);
@@ -100,7 +101,7 @@ impl Shard {
             if let Err(redirect) =
                 demand.and_then(|demand| view.check_route(demand.with(traits), client.routing, &self.env.config))
             {
-                let error = self.redirection(redirect, client.routing);
+                let error = self.cluster.redirection(&self.env, redirect, client.routing);
                 return Some(self.reject_with_redirect(io, client, id, &error));
             }
         }
@@ -110,45 +111,47 @@ impl Shard {
             return Some(Step::Wait);
         }
         let may_publish = command.flags.has(Flags::MAY_REPLICATE) || id == self.dispatch.exec_id;
-        if may_publish && self.is_bus_behind(io) {
+        if may_publish && is_bus_behind(self.gates, io) {
             self.clients.throttle(client);
             return Some(Step::Wait);
         }
         None
     }
+}
 
+impl ClusterPart {
     #[inline]
-    fn is_replica_read(&self, id: CommandId, slot: u16, routing: Routing) -> bool {
-        self.cluster.view.serves_reads(slot, routing) && !self.env.commands.get(id).flags.has(Flags::WRITE)
+    fn is_replica_read(&self, env: &Env, id: CommandId, slot: u16, routing: Routing) -> bool {
+        self.view.serves_reads(slot, routing) && !env.commands.get(id).flags.has(Flags::WRITE)
     }
 
     // At execution
 
     /// Checks a data command on the shard that holds its keys.
     #[inline]
-    pub(in crate::shard) fn check_call(&mut self, call: &Call, args: &Args<'_>) -> Outcome {
-        let is_served = |slot| self.cluster.view.serves_all(slot) || self.is_replica_read(call.id, slot, call.routing);
+    pub fn check_call(&self, env: &Env, data: &mut Data, call: &Call, args: &Args<'_>) -> Outcome {
+        let is_served = |slot| self.view.serves_all(slot) || self.is_replica_read(env, call.id, slot, call.routing);
         if call.applied || call.hash.is_some_and(|hash| is_served(hash.slot)) {
             Ok(())
-        } else if self.data.log.is_in_block() {
-            self.check_in_block(call.id, args, call.routing)
+        } else if data.log().is_in_block() {
+            self.check_in_block(env, call.id, args, call.routing)
         } else {
-            self.check_command((call.id, *args, call.database), call.routing)
+            self.check_command(env, data, (call.id, *args, call.database), call.routing)
         }
     }
 
-    fn check_command(&mut self, used: Invocation<'_>, routing: Routing) -> Outcome {
-        let command = self.env.commands.get(used.0);
-        self.check(Demand::of(command, &used.1), routing, std::iter::once(used))?;
+    fn check_command(&self, env: &Env, data: &mut Data, used: Invocation<'_>, routing: Routing) -> Outcome {
+        let command = env.commands.get(used.0);
+        self.check(env, data, Demand::of(command, &used.1), routing, std::iter::once(used))?;
         sort::check_slots(command.name, &used.1)
     }
 
     /// Checks a command inside a running block or script, which may have begun several ticks ago.
-    fn check_in_block(&self, id: CommandId, args: &Args<'_>, routing: Routing) -> Outcome {
-        let command = self.env.commands.get(id);
+    fn check_in_block(&self, env: &Env, id: CommandId, args: &Args<'_>, routing: Routing) -> Outcome {
+        let command = env.commands.get(id);
         if command.flags.has(Flags::WRITE) {
             let kept = Demand::of(command, args).and_then(|demand| self.check_not_lost(demand));
-            kept.map_err(|redirect| self.redirection(redirect, routing))?;
+            kept.map_err(|redirect| self.redirection(env, redirect, routing))?;
         }
         sort::check_slots(command.name, args)
     }
@@ -158,70 +161,72 @@ impl Shard {
     }
 
     fn loss_of(&self, slot: u16) -> Option<Redirect> {
-        let owner = (!self.cluster.view.accepts_writes(slot)).then(|| self.cluster.topology().owner(slot))?;
+        let owner = (!self.view.accepts_writes(slot)).then(|| self.topology().owner(slot))?;
         Some(owner.map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
     }
 
     /// Fails with a redirection if the slot that a block or a task has written to is lost.
-    pub(in crate::shard) fn check_slot_kept(&self, slot: u16, routing: Routing) -> Outcome {
-        self.loss_of(slot).map_or(Ok(()), |redirect| Err(self.redirection(redirect, routing)))
+    pub fn check_slot_kept(&self, env: &Env, slot: u16, routing: Routing) -> Outcome {
+        self.loss_of(slot).map_or(Ok(()), |redirect| Err(self.redirection(env, redirect, routing)))
     }
 
     /// Returns the slot of a block's keys, if this node accepts writes to it.
-    pub(in crate::shard) fn writable_slot(&self, batch: &Batch) -> Option<u16> {
-        self.demand_of_block(batch).ok()?.slot.filter(|slot| self.cluster.view.accepts_writes(*slot))
+    pub fn writable_slot(&self, env: &Env, batch: &Batch) -> Option<u16> {
+        demand_of_block(env, batch).ok()?.slot.filter(|slot| self.view.accepts_writes(*slot))
     }
 
     /// Checks a block that is about to run, on the shard that holds its keys.
-    pub(in crate::shard) fn check_block_slot(&mut self, batch: &Batch, traits: CombinedFlags) -> Outcome {
+    pub fn check_block_slot(&self, env: &Env, data: &mut Data, batch: &Batch, traits: CombinedFlags) -> Outcome {
         let Some(first) = batch.requests.first().filter(|first| !first.origin.from_primary) else { return Ok(()) };
-        let demand = self.demand_of_block(batch).map(|demand| demand.with(traits));
+        let demand = demand_of_block(env, batch).map(|demand| demand.with(traits));
         let uses = batch.requests.iter().map(|it| (it.command, batch.args(it), usize::from(it.origin.database)));
-        self.check(demand, first.origin.routing, uses)
+        self.check(env, data, demand, first.origin.routing, uses)
     }
 
     /// Whether a block's keys are in an open slot, so that its routing depends on which of them are present.
-    pub(in crate::shard) fn is_in_open_slot(&self, batch: &Batch) -> bool {
-        self.demand_of_block(batch).is_ok_and(|demand| demand.slot.is_some_and(|slot| self.is_open(slot)))
+    pub fn is_in_open_slot(&self, env: &Env, batch: &Batch) -> bool {
+        demand_of_block(env, batch).is_ok_and(|demand| demand.slot.is_some_and(|slot| self.is_open(slot)))
     }
 
     /// Whether a slot is being migrated key by key.
-    pub(in crate::shard) fn is_open(&self, slot: u16) -> bool {
-        let topology = self.cluster.topology();
+    pub fn is_open(&self, slot: u16) -> bool {
+        let topology = self.topology();
         topology.migrating.contains_key(&slot) || topology.importing.contains_key(&slot)
     }
 
     /// Checks that a blocked command may keep waiting. It may not while the cluster is down, because no write can
     /// unblock it.
-    pub(in crate::shard) fn check_blocked(&self, client: &Client) -> Outcome {
+    pub fn check_blocked(&self, env: &Env, client: &Client) -> Outcome {
         let Some(blocked) = client.blocked.as_ref().filter(|blocked| !blocked.keys.is_empty()) else { return Ok(()) };
-        let view = &self.cluster.view;
+        let view = &self.view;
         let served = if view.topology.is_down {
             Err(Redirect::Down)
         } else {
-            let demand = Demand::of(self.env.commands.get(blocked.command), &blocked.args.args());
-            demand.and_then(|demand| view.check_route(demand, client.routing, &self.env.config))
+            let demand = Demand::of(env.commands.get(blocked.command), &blocked.args.args());
+            demand.and_then(|demand| view.check_route(demand, client.routing, &env.config))
         };
-        served.map(drop).map_err(|redirect| self.redirection(redirect, client.routing))
+        served.map(drop).map_err(|redirect| self.redirection(env, redirect, client.routing))
     }
 
     // Scripts
 
     /// Checks a script that is about to run outside a block, on the shard that holds its declared keys.
-    pub(in crate::shard) fn check_script(
-        &mut self,
+    pub fn check_script(
+        &self,
+        env: &Env,
+        data: &mut Data,
         id: CommandId,
         args: &Args<'_>,
         origin: Origin,
         traits: CombinedFlags,
     ) -> Outcome {
-        let demand = Demand::of(self.env.commands.get(id), args).map(|demand| demand.with(traits));
-        self.check(demand, origin.routing, std::iter::once((id, *args, origin.database.into())))
+        let demand = Demand::of(env.commands.get(id), args).map(|demand| demand.with(traits));
+        self.check(env, data, demand, origin.routing, std::iter::once((id, *args, origin.database.into())))
     }
 
-    pub(in crate::shard) fn script_slots(&self, first_key: Option<&[u8]>, routing: Routing) -> ScriptSlots {
+    pub fn script_slots(&self, first_key: Option<&[u8]>, routing: Routing) -> ScriptSlots {
         ScriptSlots {
-            view: self.cluster.view.clone(),
+            view: self.view.clone(),
             routing,
             slot: first_key.map(slot_of),
             written: None,
@@ -231,10 +236,16 @@ impl Shard {
     }
 
     /// Checks a command called by a script, on the shard that holds its keys.
-    pub(in crate::shard) fn check_script_call(&mut self, script: &mut ScriptSlots, used: Invocation<'_>) -> Outcome {
-        let command = self.env.commands.get(used.0);
+    pub fn check_script_call(
+        &self,
+        env: &Env,
+        data: &mut Data,
+        script: &mut ScriptSlots,
+        used: Invocation<'_>,
+    ) -> Outcome {
+        let command = env.commands.get(used.0);
         let slot = Demand::of(command, &used.1).and_then(|demand| {
-            self.decide(&script.view, demand, script.routing, std::iter::once(used))?;
+            decide(env, data, &script.view, demand, script.routing, std::iter::once(used))?;
             if command.flags.has(Flags::WRITE) {
                 self.check_not_lost(demand)?;
                 if let Some(slot) = demand.slot.filter(|slot| *script.written.get_or_insert(*slot) != *slot) {
@@ -243,7 +254,7 @@ impl Shard {
             }
             Ok(demand.slot)
         });
-        match slot.map_err(|redirect| redirect.in_script(self.env.commands.full_name(used.0)))? {
+        match slot.map_err(|redirect| redirect.in_script(env.commands.full_name(used.0)))? {
             Some(slot) if !script.may_cross && *script.slot.get_or_insert(slot) != slot => Err(OTHER_SLOT),
             Some(_) | None => Ok(()),
         }
@@ -251,10 +262,10 @@ impl Shard {
 
     /// Fails if a slot that a suspended script has written to is lost. The error is a redirection only if the script is
     /// safe to retry, that is, if it has written to no other slot.
-    pub(in crate::shard) fn check_script_writes(&self, script: &ScriptSlots) -> Outcome {
+    pub fn check_script_writes(&self, env: &Env, script: &ScriptSlots) -> Outcome {
         let Some(first) = script.written else { return Ok(()) };
         match &script.also_written {
-            None => self.check_slot_kept(first, script.routing),
+            None => self.check_slot_kept(env, first, script.routing),
             Some(others) if others.iter().chain([first]).any(|slot| self.loss_of(slot).is_some()) => Err(SLOT_LOST),
             Some(_) => Ok(()),
         }
@@ -262,66 +273,68 @@ impl Shard {
 
     // Shared helpers
 
-    fn demand_of_block(&self, batch: &Batch) -> Result<Demand, Redirect> {
-        let mut commands =
-            batch.requests.iter().map(|request| (self.env.commands.get(request.command), batch.args(request)));
-        commands.try_fold(Demand::default(), |demand, (command, args)| demand.and(command, &args))
-    }
-
     fn check<'a>(
-        &mut self,
+        &self,
+        env: &Env,
+        data: &mut Data,
         demand: Result<Demand, Redirect>,
         routing: Routing,
         uses: impl Iterator<Item = Invocation<'a>>,
     ) -> Outcome {
-        let view = self.cluster.view.clone();
-        let served = demand.and_then(|demand| self.decide(&view, demand, routing, uses));
-        served.map_err(|redirect| self.redirection(redirect, routing))
+        let served = demand.and_then(|demand| decide(env, data, &self.view, demand, routing, uses));
+        served.map_err(|redirect| self.redirection(env, redirect, routing))
     }
 
-    fn decide<'a>(
-        &mut self,
-        view: &View,
-        demand: Demand,
-        routing: Routing,
-        uses: impl Iterator<Item = Invocation<'a>>,
-    ) -> Result<(), Redirect> {
-        match (view.check_route(demand, routing, &self.env.config)?, demand.slot) {
-            (Served::Always, _) | (_, None) => Ok(()),
-            (served, Some(slot)) => served.check_presence(slot, &self.presence(slot, uses)),
-        }
+    fn redirection(&self, env: &Env, redirect: Redirect, routing: Routing) -> Error {
+        self.view.error(redirect, routing, &env.config)
     }
+}
 
-    #[cold]
-    fn presence<'a>(&mut self, slot: u16, uses: impl Iterator<Item = Invocation<'a>>) -> Presence {
-        let (mut presence, mut first) = (Presence::default(), None);
-        let space = self.data.keyspace_with(slot);
-        for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(self.env.commands.get(*id))) {
-            for_each_claim(self.env.commands.get(id), &args, database, |db, key, _| {
-                let hash = space.hash(key, slot);
-                presence.several |= *first.get_or_insert(hash.hash) != hash.hash;
-                if db != database {
-                    presence.crosses_databases = true;
-                } else if space.peek(db, hash, key, self.env.now_ms).is_some() {
-                    presence.any_present = true;
-                } else {
-                    presence.any_missing = true;
-                }
-            });
-        }
-        presence
-    }
+fn demand_of_block(env: &Env, batch: &Batch) -> Result<Demand, Redirect> {
+    let mut commands = batch.requests.iter().map(|request| (env.commands.get(request.command), batch.args(request)));
+    commands.try_fold(Demand::default(), |demand, (command, args)| demand.and(command, &args))
+}
 
-    fn redirection(&self, redirect: Redirect, routing: Routing) -> Error {
-        self.cluster.view.error(redirect, routing, &self.env.config)
+/// Routes by the topology and, in an open slot, by which keys are present.
+fn decide<'a>(
+    env: &Env,
+    data: &mut Data,
+    view: &View,
+    demand: Demand,
+    routing: Routing,
+    uses: impl Iterator<Item = Invocation<'a>>,
+) -> Result<(), Redirect> {
+    match (view.check_route(demand, routing, &env.config)?, demand.slot) {
+        (Served::Always, _) | (_, None) => Ok(()),
+        (served, Some(slot)) => served.check_presence(slot, &presence(env, data, slot, uses)),
     }
+}
+
+#[cold]
+fn presence<'a>(env: &Env, data: &mut Data, slot: u16, uses: impl Iterator<Item = Invocation<'a>>) -> Presence {
+    let (mut presence, mut first) = (Presence::default(), None);
+    let space = data.keyspace_with(slot);
+    for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(env.commands.get(*id))) {
+        for_each_claim(env.commands.get(id), &args, database, |db, key, _| {
+            let hash = space.hash(key, slot);
+            presence.several |= *first.get_or_insert(hash.hash) != hash.hash;
+            if db != database {
+                presence.crosses_databases = true;
+            } else if space.peek(db, hash, key, env.now_ms).is_some() {
+                presence.any_present = true;
+            } else {
+                presence.any_missing = true;
+            }
+        });
+    }
+    presence
 }
 
 impl tasks::Call {
     /// Returns a redirection if one applies, and otherwise `refusal`. A node that has just become a replica thus
     /// answers MOVED, not READONLY.
     pub fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {
-        let check = |shard: &mut Shard| shard.check_in_block(id, &self.args(), self.routing).err();
+        let check = |shard: &mut Shard| shard.cluster.check_in_block(&shard.env, id, &self.args(), self.routing).err();
         self.here(|shard, _| if shard.gates.cluster { check(shard) } else { None }).unwrap_or(refusal)
     }
 
@@ -333,8 +346,10 @@ impl tasks::Call {
         let (in_block, database, routing) = (self.locked, self.database, self.routing);
         move |shard| match args {
             None => Ok(()),
-            Some(args) if in_block => shard.check_in_block(id, &args.args(), routing),
-            Some(args) => shard.check_command((id, args.args(), database), routing),
+            Some(args) if in_block => shard.cluster.check_in_block(&shard.env, id, &args.args(), routing),
+            Some(args) => {
+                shard.cluster.check_command(&shard.env, &mut shard.data, (id, args.args(), database), routing)
+            }
         }
     }
 }

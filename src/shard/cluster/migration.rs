@@ -1,13 +1,13 @@
 //! A shard's part in atomic slot migration (see [`crate::cluster::migration`]).
 //!
-//! The shard reads the parts of an export, runs the commands of an import, and hides the imported keys. Those keys
-//! neither expire nor are evicted: the source sends their deletions.
+//! The shard reads the parts of an export and runs the commands of an import. `data/importing.rs` hides the imported
+//! keys.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::{NOT_ENABLED, drop_slots};
-use crate::cluster::migration::{Note, OUT_OF_MEMORY, Part, PartRequest, Subcommand, requests};
+use crate::cluster::migration::{OUT_OF_MEMORY, Part, PartRequest, Subcommand, requests};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome, clipped};
 use crate::keyspace::ExpiryMode;
@@ -17,6 +17,7 @@ use crate::runtime::{Core, REPLICATION};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::shard::control::Control;
+use crate::shard::data::eviction::is_memory_full;
 use crate::shard::mesh::tasks::{Answer, Call, SHUTTING_DOWN, ask_control};
 use crate::shard::role::Role;
 use crate::shard::{Hold, Shard, ShardIo, send_to_control};
@@ -27,8 +28,6 @@ use crate::transaction::locks::{Claims, Mode};
 const RETRY: Duration = Duration::from_millis(1);
 /// How long imported commands wait for eviction to free memory. After that, only imported keys are assumed to remain.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the importing slots are logged again, for replicas and files that have started since.
-const NOTE_INTERVAL_MS: u64 = 1000;
 
 /// An order from the control executor. `task` is echoed in the [`Report`].
 pub enum MigrationOrder {
@@ -75,25 +74,6 @@ pub enum Report {
     Flushed,
 }
 
-/// The slots that are being imported.
-#[derive(Default)]
-pub struct Importing {
-    pub slots: Option<SlotSet>,
-    /// When the slots are next logged. Only set on the first shard.
-    note_at_ms: Option<u64>,
-}
-
-impl Importing {
-    #[inline]
-    pub fn contains(&self, slot: u16) -> bool {
-        self.slots.as_ref().is_some_and(|slots| slots.contains(slot))
-    }
-
-    pub fn hides(&self, key: &[u8]) -> bool {
-        self.slots.is_some() && self.contains(crate::slots::slot_of(key))
-    }
-}
-
 /// Forwards a command to the migration driver.
 pub async fn command(call: Rc<Call>, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.env.config.cluster_enabled) {
@@ -130,7 +110,7 @@ impl Shard {
         }
         let error = match Subcommand::parse(args.get(2)) {
             None if args.is(2, "establish") => {
-                match requests::establish(args, self.cluster.topology(), |slot| self.data.importing.contains(slot)) {
+                match requests::establish(args, self.cluster.topology(), |slot| self.data.importing().contains(slot)) {
                     Ok(_) => return self.hand_over(client, args, Default::default()),
                     Err(error) => error,
                 }
@@ -155,11 +135,7 @@ impl Shard {
             return; // the executor is ending
         };
         match order {
-            MigrationOrder::Hide(slots) => {
-                self.data.importing.slots = Some(slots).filter(|slots| !slots.is_empty());
-                self.data.importing.note_at_ms = (self.env.id == 0).then_some(0);
-                self.note_importing();
-            }
+            MigrationOrder::Hide(slots) => self.data.set_importing(&self.env, &self.pauses, slots),
             MigrationOrder::Purge { task, slots } => tasks.spawn(async move {
                 drop_slots(&core, slots).await;
                 report(&core, Report::Purged { task });
@@ -182,7 +158,7 @@ impl Shard {
 
     fn read_part(&mut self, io: &mut ShardIo, wanted: PartRequest) -> Option<Box<Part>> {
         self.close_log(io);
-        let (keyspace, number) = (&self.data.keyspace, self.env.shared.sequencer.next());
+        let (keyspace, number) = (self.data.keyspace(), self.env.shared.sequencer.next());
         keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
     }
 
@@ -195,7 +171,7 @@ impl Shard {
         if self.pauses.is_paused_except_for(Hold::Migration) || !self.may_run_remote_commands(io) {
             return Err((batch, None));
         }
-        if self.is_memory_full() {
+        if is_memory_full(&self.env, &mut self.gates) {
             let since = full_since.unwrap_or_else(Instant::now);
             return if since.elapsed() < EVICTION_TIMEOUT {
                 Err((batch, Some(since)))
@@ -204,7 +180,7 @@ impl Shard {
             };
         }
         let result = self.run_imported(io, &batch);
-        self.reset_expiry_mode();
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         Ok(result)
     }
 
@@ -214,7 +190,7 @@ impl Shard {
         let mut reply = Out::default();
         for request in &batch.requests {
             reply.clear();
-            self.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
+            self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Ignored);
             let response = self.run_request(io, REPLICATION, request, &batch.args(request), &mut reply);
             if reply.buf.starts_with(b"-OOM") {
                 return Err(OUT_OF_MEMORY.to_owned());
@@ -225,58 +201,6 @@ impl Shard {
             }
         }
         Ok(())
-    }
-
-    /// Logs the importing slots for replicas and the append-only file, if the note is due.
-    pub(in crate::shard) fn note_importing(&mut self) {
-        if self.data.importing.note_at_ms.is_none_or(|at_ms| at_ms > self.env.now_ms)
-            || self.pauses.is_paused_except_for(Hold::Migration)
-        {
-            return;
-        }
-        let importing = &mut self.data.importing;
-        importing.note_at_ms = importing.slots.as_ref().map(|_| self.env.now_ms + NOTE_INTERVAL_MS);
-        let slots = importing.slots.clone().unwrap_or_default();
-        self.log_slot_note(Note::Importing, &slots);
-    }
-
-    pub(super) fn log_slot_note(&mut self, note: Note, slots: &SlotSet) {
-        if self.data.log.is_on() {
-            self.data.log.enter(1, |batch| batch.words(0, &[b"PING", note.message(slots).as_bytes()]));
-        }
-    }
-
-    /// Fails all imports, after a command has emptied a database or an importing slot.
-    pub(in crate::shard) fn fail_imports(&self, io: &mut ShardIo) {
-        if self.data.importing.slots.is_some() {
-            send_to_control(io, Control::Migration(Report::Flushed));
-        }
-    }
-
-    /// Returns the number of keys in a database, excluding those being imported.
-    pub(in crate::shard) fn visible_keys(&self, db: usize) -> usize {
-        let keyspace = &self.data.keyspace;
-        let hidden = self.data.importing.slots.iter().flat_map(SlotSet::ranges);
-        keyspace.len(db) - hidden.map(|slots| keyspace.count_in_slots(db, slots)).sum::<usize>()
-    }
-
-    /// Picks a key for RANDOMKEY. If the first pick is hidden, takes a key from a random visible slot or those after
-    /// it.
-    pub(in crate::shard) fn random_visible_key(&mut self, db: usize) -> Option<Vec<u8>> {
-        let key = self.data.keyspace.random_key(db, self.env.now_ms)?.to_vec();
-        if !self.data.importing.hides(&key) {
-            return Some(key);
-        }
-        let keyspace = &self.data.keyspace;
-        let visible = keyspace.slots().difference(self.data.importing.slots.as_ref()?);
-        let start = visible.iter().nth(crate::base::random::random_u64() as usize % visible.len().max(1))?;
-        let from_start = visible
-            .ranges()
-            .filter(|slots| *slots.end() >= start)
-            .map(|slots| start.max(*slots.start())..=*slots.end());
-        from_start
-            .chain(visible.ranges())
-            .find_map(|slots| keyspace.live_key_in_slots(db, slots, self.env.now_ms).map(<[u8]>::to_vec))
     }
 }
 

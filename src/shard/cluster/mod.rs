@@ -20,11 +20,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) use checks::ScriptSlots;
+pub(super) use pubsub::is_bus_behind;
 pub use pubsub::{BusDeliveries, BusMessages};
 pub use removal::{await_removal, drop_slots, flush_slot};
 
-use super::{Shard, ShardIo};
+use super::{Env, Shard, ShardIo};
 use crate::commands::Error;
+use crate::pubsub::Kind;
 use crate::runtime::SocketId;
 use crate::session::client::PauseReason;
 use crate::slots::Topology;
@@ -46,6 +48,11 @@ impl ClusterPart {
     pub fn topology(&self) -> &Arc<Topology> {
         &self.view.topology
     }
+
+    /// Whether the slot belongs to this node or its primary. Always true outside cluster mode.
+    pub fn serves_slot(&self, env: &Env, slot: u16) -> bool {
+        !env.config.cluster_enabled || self.view.is_owned_by_self_or_primary(slot)
+    }
 }
 
 impl Shard {
@@ -58,13 +65,9 @@ impl Shard {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
             });
             self.redirect_blocked(io);
-            self.end_lost_subscriptions(io, &before);
+            let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry.names(Kind::ShardChannel));
+            self.close_shard_channels(io, &lost);
         }
-    }
-
-    /// Whether the slot belongs to this node or its primary. Always true outside cluster mode.
-    pub(super) fn serves_slot(&self, slot: u16) -> bool {
-        !self.env.config.cluster_enabled || self.cluster.view.is_owned_by_self_or_primary(slot)
     }
 
     /// Resumes the clients that waited for the role and the topology to agree. Called when either changes.

@@ -4,8 +4,9 @@
 //! their node.
 //!
 //! A shard sends its messages to the control executor in order, once per tick or when a batch is full. Publishers wait
-//! while more than [`MAX_BUS_MESSAGES_IN_FLIGHT`] of this shard's batches are in flight. Incoming messages have no backpressure,
-//! because a node that stops reading the bus looks failed. Beyond [`UNDELIVERED_BUS_BYTES`] they are dropped.
+//! while more than [`MAX_BUS_MESSAGES_IN_FLIGHT`] of this shard's batches are in flight. Incoming messages have no
+//! backpressure, because a node that stops reading the bus looks failed. Beyond [`UNDELIVERED_BUS_BYTES`] they are
+//! dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,12 +14,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use tracing::warn;
 
+use super::ClusterPart;
 use super::route::View;
 use crate::cluster::Publication;
 use crate::pubsub::Kind;
 use crate::runtime::REPLICATION;
 use crate::shard::control::{ClusterControl, Control};
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, MAX_BUS_MESSAGES_IN_FLIGHT, UNDELIVERED_BUS_BYTES};
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Notice, Shard, ShardIo, send_to_control};
 use crate::slots::slot_of;
 
@@ -71,9 +74,10 @@ impl Drop for BusMessages {
     }
 }
 
-impl Shard {
-    pub(in crate::shard) fn publish_on_bus(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], message: Bytes) {
-        let outgoing = &mut self.cluster.outgoing;
+impl ClusterPart {
+    /// Queues a message for the other nodes.
+    pub fn publish_on_bus(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], message: Bytes) {
+        let outgoing = &mut self.outgoing;
         outgoing.bytes += channel.len() + message.len();
         let channel = Bytes::copy_from_slice(channel);
         outgoing.messages.push(Publication { is_sharded: kind == Kind::ShardChannel, channel, message });
@@ -82,18 +86,32 @@ impl Shard {
         }
     }
 
+    /// Sends the queued messages to the control executor.
     #[inline]
-    pub(in crate::shard) fn post_to_bus(&mut self, io: &mut ShardIo) {
-        if !self.cluster.outgoing.messages.is_empty() {
-            let messages = std::mem::take(&mut self.cluster.outgoing).messages;
+    pub fn post_to_bus(&mut self, io: &mut ShardIo) {
+        if !self.outgoing.messages.is_empty() {
+            let messages = std::mem::take(&mut self.outgoing).messages;
             send_to_control(io, Control::Cluster(ClusterControl::Publish(messages)));
         }
     }
 
-    pub(in crate::shard) fn is_bus_behind(&self, io: &ShardIo) -> bool {
-        self.gates.cluster && io.untaken(REPLICATION) > MAX_BUS_MESSAGES_IN_FLIGHT
+    /// Returns the shard channels whose slot this node has lost. A failover to its own replica or primary loses none.
+    pub(super) fn lost_shard_channels<'a>(&self, before: &View, names: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
+        let now = &self.view;
+        let is_lost = |slot| {
+            !now.is_owned_by_self_or_primary(slot)
+                && (before.is_owned_by_self_or_primary(slot) || !now.accepts_writes(slot))
+        };
+        names.filter(|name| is_lost(slot_of(name))).cloned().collect()
     }
+}
 
+/// Returns whether publishers must wait for the control executor.
+pub fn is_bus_behind(gates: Gates, io: &ShardIo) -> bool {
+    gates.cluster && io.untaken(REPLICATION) > MAX_BUS_MESSAGES_IN_FLIGHT
+}
+
+impl Shard {
     /// Delivers messages from other nodes to the subscribers on all shards.
     pub(in crate::shard) fn on_bus_messages(&mut self, io: &mut ShardIo, batch: &Arc<BusMessages>) {
         for Publication { is_sharded, channel, message } in &batch.messages {
@@ -105,19 +123,6 @@ impl Shard {
                 self.notify(io, shard, Notice::BusMessagesDelivered(batch.clone()));
             }
         }
-    }
-
-    /// Ends subscriptions to shard channels whose slot this node has lost. A failover to its own replica or primary
-    /// ends none.
-    pub(super) fn end_lost_subscriptions(&mut self, io: &mut ShardIo, before: &View) {
-        let now = &self.cluster.view;
-        let is_lost = |slot| {
-            !now.is_owned_by_self_or_primary(slot)
-                && (before.is_owned_by_self_or_primary(slot) || !now.accepts_writes(slot))
-        };
-        let names = self.pubsub.registry.names(Kind::ShardChannel);
-        let lost: Vec<Bytes> = names.filter(|name| is_lost(slot_of(name))).cloned().collect();
-        self.close_shard_channels(io, &lost);
     }
 }
 

@@ -1,7 +1,8 @@
 //! Removes all keys of slots, after they have moved to another node or for CLUSTER FLUSHSLOT.
 //!
 //! Invariants
-//! - Each tick removes up to [`KEYS_REMOVED_PER_STEP`] keys while all keys of the shard are locked, so none is checked out.
+//! - Each tick removes up to [`KEYS_REMOVED_PER_STEP`] keys while all keys of the shard are locked, so none is checked
+//!   out.
 //! - Replicas and the append-only file get one DEL per key, which every Redis version understands.
 //! - The background removal is suspended while clients are paused, and holds no lock then.
 //! - A step waits for a long script outside the lock queues, like other requests for all keys
@@ -16,17 +17,22 @@ use std::rc::Rc;
 
 use tracing::info;
 
+use super::ClusterPart;
+use super::route::View;
 use crate::cluster::migration::Note;
 use crate::commands::{Error, options};
 use crate::keyspace::EventClass;
 use crate::resp::Out;
 use crate::runtime::Core;
 use crate::runtime::task::Sender;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::data::Data;
 use crate::shard::limits::KEYS_REMOVED_PER_STEP;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_task};
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
 use crate::shard::transactions::Waiter;
-use crate::shard::{Hold, Shard, ShardIo};
+use crate::shard::{Env, Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
@@ -65,10 +71,77 @@ impl Removal {
     pub fn is_running(&self) -> bool {
         self.state != State::Idle
     }
+
+    /// Takes the lock that was granted for the next step.
+    pub fn on_lock(&mut self, io: &mut ShardIo, ticket: Ticket) {
+        self.state = State::Locked(ticket);
+        io.tick_again();
+    }
+
+    /// Logs this shard's pending slots if any is new or the interval has passed.
+    ///
+    /// Unlike the removal itself, this continues during CLIENT PAUSE. It stops only while the stream must not grow.
+    fn announce_pending(&mut self, env: &Env, pauses: &Pauses, data: &mut Data) {
+        let is_held = |why| pauses.is_held_for(why);
+        if env.role != Role::Primary || [Hold::Failover, Hold::Shutdown, Hold::Reload].into_iter().any(is_held) {
+            return;
+        }
+        let own = self.pending.intersection(data.keyspace().slots());
+        let is_due = self.announce_at_ms <= env.now_ms || !own.difference(&self.announced).is_empty();
+        if is_due && !own.is_empty() {
+            self.announced = self.announced.union(&own);
+            self.announce_at_ms = env.now_ms + ANNOUNCE_INTERVAL_MS;
+            data.log_slot_note(Note::Removing, &own);
+        }
+    }
+
+    /// Logs the end of the removal for the announced slots that are empty.
+    fn announce_removed(&mut self, data: &mut Data) {
+        let removed = self.announced.difference(&self.pending);
+        if !removed.is_empty() {
+            self.announced = self.announced.difference(&removed);
+            data.log_slot_note(Note::Removed, &removed);
+        }
+    }
+
+    /// Returns the pending slots that clients may write to.
+    fn returned_slots(&self, view: &View) -> impl Iterator<Item = u16> {
+        self.pending.iter().filter(|slot| view.accepts_writes(*slot))
+    }
+
+    /// Removes and logs a bounded number of keys, first from the slots that clients may write to. The caller holds the lock.
+    fn step(&mut self, env: &Env, gates: Gates, view: &View, data: &mut Data) {
+        // Slots do not move between shards from here until the removal ends.
+        let own = self.pending.intersection(data.keyspace().slots());
+        self.pending = if data.key_count() > 0 { own } else { SlotSet::default() };
+        let next = self.returned_slots(view).chain(self.pending.iter());
+        let mut budget = KEYS_REMOVED_PER_STEP;
+        for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP).collect::<Vec<_>>() {
+            let keys = data.remove_from_slot(slot, budget, env.now_ms);
+            data.log_deletions(gates, &keys);
+            self.removed_keys += keys.len();
+            budget -= keys.len();
+            if budget == 0 {
+                break;
+            }
+            self.pending.remove(slot);
+        }
+        self.announce_removed(data);
+    }
+
+    /// Ends a removal that has no keys left, and notifies the tasks that wait for it.
+    fn finish(&mut self, shard: usize) {
+        let Removal { removed_keys, waiting, .. } = std::mem::take(self);
+        if removed_keys > 0 {
+            info!("Shard {shard} has removed {removed_keys} keys of slots that this node does not serve.");
+        }
+        waiting.into_iter().for_each(|sender| sender.send(()));
+    }
 }
 
-/// Keys with their databases.
-type Keys = Vec<(usize, Vec<u8>)>;
+fn may_remove(env: &Env, pauses: &Pauses) -> bool {
+    env.role == Role::Primary && !pauses.is_paused()
+}
 
 /// Removes the keys of these slots on all shards. The caller must hold no locks.
 ///
@@ -114,10 +187,10 @@ pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
     let (owner, author) = (call.slots().shard_of(slot), call.sender);
     let step = move |shard: &mut Shard, io: &mut ShardIo| {
-        if shard.data.importing.contains(slot) {
-            shard.fail_imports(io);
+        if shard.data.importing().contains(slot) {
+            shard.data.importing().fail_all(io);
         }
-        let keys = shard.remove_from_slot(slot, KEYS_REMOVED_PER_STEP);
+        let keys = shard.data.remove_from_slot(slot, KEYS_REMOVED_PER_STEP, shard.env.now_ms);
         for (db, key) in &keys {
             shard.data.view(*db, shard.env.now_ms, false).event(key, EventClass::Generic, "del");
         }
@@ -126,7 +199,9 @@ pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
     };
     let outcome = loop {
         let Some(keys) = call.on(owner, step).await else { break Err(SHUTTING_DOWN) };
-        call.here(|shard, _| shard.log_for_call(call, |shard| shard.log_deletions(&keys)));
+        call.here(|shard, _| {
+            shard.data.log_for_call(&mut shard.clients, call, |data| data.log_deletions(shard.gates, &keys))
+        });
         if keys.len() < KEYS_REMOVED_PER_STEP {
             break call.ok();
         }
@@ -134,6 +209,13 @@ pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
     };
     call.unlock(lock);
     outcome
+}
+
+impl ClusterPart {
+    /// Returns whether clients may write to a slot that is still being removed.
+    fn has_returned_slots(&self) -> bool {
+        self.removal.returned_slots(&self.view).next().is_some()
+    }
 }
 
 impl Shard {
@@ -151,14 +233,14 @@ impl Shard {
     /// Requests the lock for the next step, ahead of all later commands. Call this whenever writes to a pending slot
     /// may have become possible.
     pub(in crate::shard) fn lock_for_removal(&mut self) {
-        if !self.env.shared.long_scripts.is_any_blocking() || self.returned_slots().next().is_some() {
+        if !self.env.shared.long_scripts.is_any_blocking() || self.cluster.has_returned_slots() {
             self.queue_removal_step();
         }
     }
 
     /// Requests the lock for the next step, even if a long script holds keys.
     pub(in crate::shard) fn queue_removal_step(&mut self) {
-        if self.cluster.removal.state == State::Unlocked && self.may_remove() {
+        if self.cluster.removal.state == State::Unlocked && may_remove(&self.env, &self.pauses) {
             self.cluster.removal.state = State::Locking;
             self.transactions.locks.acquire(
                 &mut self.gates,
@@ -169,119 +251,32 @@ impl Shard {
         }
     }
 
-    pub(in crate::shard) fn on_removal_lock(&mut self, io: &mut ShardIo, ticket: Ticket) {
-        self.cluster.removal.state = State::Locked(ticket);
-        io.tick_again();
-    }
-
-    fn may_remove(&self) -> bool {
-        self.env.role == Role::Primary && !self.pauses.is_paused()
-    }
-
     /// Advances the background removal. Called once per tick.
     #[cold]
-    pub(in crate::shard) fn tend_removal(&mut self, io: &mut ShardIo) {
+    pub(in crate::shard) fn advance_removal(&mut self, io: &mut ShardIo) {
         if matches!(self.env.role, Role::Replica { .. }) && self.cluster.topology().primary.is_some() {
             self.cluster.removal.pending = SlotSet::default();
         }
-        self.announce_removal();
+        self.cluster.removal.announce_pending(&self.env, &self.pauses, &mut self.data);
         if !self.gates.log_backpressure {
             self.lock_for_removal();
             self.run_granted(io);
         }
         if let State::Locked(ticket) = self.cluster.removal.state {
-            if self.may_remove() && !self.gates.log_backpressure {
-                self.removal_step(io);
+            if may_remove(&self.env, &self.pauses) && !self.gates.log_backpressure {
+                self.cluster.removal.step(&self.env, self.gates, &self.cluster.view, &mut self.data);
+                self.process_key_changes(io, None);
                 io.tick_again();
             }
-            if !self.may_remove() || self.returned_slots().next().is_none() {
+            if !may_remove(&self.env, &self.pauses) || !self.cluster.has_returned_slots() {
                 self.cluster.removal.state = State::Unlocked;
                 self.rounds().release_lock(ticket);
             }
         }
         if self.cluster.removal.state == State::Unlocked && self.cluster.removal.pending.is_empty() {
-            let Removal { removed_keys, waiting, .. } = std::mem::take(&mut self.cluster.removal);
-            if removed_keys > 0 {
-                info!("Shard {} has removed {removed_keys} keys of slots that this node does not serve.", self.env.id);
-            }
-            waiting.into_iter().for_each(|sender| sender.send(()));
+            self.cluster.removal.finish(self.env.id);
         } else if self.gates.log_backpressure {
             io.poll_soon();
-        }
-    }
-
-    /// Logs this shard's pending slots if any is new or the interval has passed.
-    ///
-    /// Unlike the removal itself, this continues during CLIENT PAUSE. It stops only while the stream must not grow.
-    fn announce_removal(&mut self) {
-        let is_held = |why| self.pauses.is_held_for(why);
-        if self.env.role != Role::Primary || [Hold::Failover, Hold::Shutdown, Hold::Reload].into_iter().any(is_held) {
-            return;
-        }
-        let removal = &mut self.cluster.removal;
-        let own = removal.pending.intersection(self.data.keyspace.slots());
-        let is_due = removal.announce_at_ms <= self.env.now_ms || !own.difference(&removal.announced).is_empty();
-        if is_due && !own.is_empty() {
-            removal.announced = removal.announced.union(&own);
-            removal.announce_at_ms = self.env.now_ms + ANNOUNCE_INTERVAL_MS;
-            self.log_slot_note(Note::Removing, &own);
-        }
-    }
-
-    /// Logs the end of the removal for the announced slots that are empty.
-    fn announce_removed(&mut self) {
-        let removal = &mut self.cluster.removal;
-        let removed = removal.announced.difference(&removal.pending);
-        if !removed.is_empty() {
-            removal.announced = removal.announced.difference(&removed);
-            self.log_slot_note(Note::Removed, &removed);
-        }
-    }
-
-    /// Returns the pending slots that clients may write to.
-    fn returned_slots(&self) -> impl Iterator<Item = u16> {
-        self.cluster.removal.pending.iter().filter(|slot| self.cluster.view.accepts_writes(*slot))
-    }
-
-    fn removal_step(&mut self, io: &mut ShardIo) {
-        // Slots do not move between shards from here until the removal ends.
-        let own = self.cluster.removal.pending.intersection(self.data.keyspace.slots());
-        self.cluster.removal.pending = if self.key_count() > 0 { own } else { SlotSet::default() };
-        let next = self.returned_slots().chain(self.cluster.removal.pending.iter());
-        let mut budget = KEYS_REMOVED_PER_STEP;
-        for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP).collect::<Vec<_>>() {
-            let keys = self.remove_from_slot(slot, budget);
-            self.log_deletions(&keys);
-            self.cluster.removal.removed_keys += keys.len();
-            budget -= keys.len();
-            if budget == 0 {
-                break;
-            }
-            self.cluster.removal.pending.remove(slot);
-        }
-        self.announce_removed();
-        self.process_key_changes(io, None);
-    }
-
-    /// Removes up to `limit` keys of a slot, from all databases.
-    fn remove_from_slot(&mut self, slot: u16, limit: usize) -> Keys {
-        let (space, mut keys) = (&self.data.keyspace, Keys::new());
-        for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
-            space.keys_in_slot(db, slot, limit - keys.len(), |key| keys.push((db, key.to_vec())));
-        }
-        for (db, key) in &keys {
-            self.data.view(*db, self.env.now_ms, false).discard(key);
-        }
-        self.data.changes += keys.len() as u64;
-        keys
-    }
-
-    fn log_deletions(&mut self, keys: &Keys) {
-        if self.data.log.is_on() && !keys.is_empty() {
-            for (db, key) in keys {
-                self.data.log.enter(1, |batch| batch.words(*db, &[b"DEL".as_slice(), key]));
-            }
-            self.note_unsaved();
         }
     }
 }

@@ -7,11 +7,13 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::is_frozen;
 use crate::base::{clock, memory};
 use crate::keyspace::{Compaction, Garbage};
+use crate::observe::stats::Counters;
 use crate::runtime::Core;
 use crate::shard::limits::{COMPACT_PER_TURN, FREE_PER_TURN};
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
 use crate::types::lazy_free;
@@ -47,6 +49,82 @@ impl Upkeep {
     /// Whether flushed tables still wait to be freed.
     pub fn has_garbage(&self) -> bool {
         !self.garbage.is_empty()
+    }
+
+    /// Compacts the data and makes the allocator release its free pages once enough has been freed. The allocator would
+    /// otherwise delay that.
+    pub fn give_back_memory(&mut self, env: &Env) {
+        let used = self.update_peak_memory();
+        let enough = (GIVE_BACK_BYTES / env.shards() as i64).max(used / 4);
+        let is_quiet = self.garbage.is_empty() && lazy_free::is_empty();
+        // Memory freed after a running compaction has passed it is left for the next one.
+        if self.highest_bytes - used >= enough && is_quiet && !self.is_compacting {
+            self.highest_bytes = used;
+            self.compact_memory(env);
+        }
+    }
+
+    /// Releases free pages at once, and starts compacting pages that only a few entries keep alive.
+    pub fn compact_memory(&mut self, env: &Env) {
+        memory::release();
+        if self.is_compacting {
+            return;
+        }
+        if let Some((core, tasks)) = env.executor() {
+            self.is_compacting = true;
+            tasks.spawn(compact(core));
+        }
+    }
+
+    /// Updates the peak memory use and returns the current use.
+    fn update_peak_memory(&mut self) -> i64 {
+        let used = memory::thread_bytes();
+        self.highest_bytes = self.highest_bytes.max(used);
+        used
+    }
+
+    /// Queues a dropped table for incremental freeing.
+    pub fn discard(&mut self, env: &Env, garbage: Garbage) {
+        // Memory use may have grown since the last housekeeping round.
+        self.update_peak_memory();
+        self.garbage.push_back(garbage);
+        self.free_in_background(env);
+    }
+
+    /// Starts the lazy-free task unless it is running.
+    #[cold]
+    pub fn free_in_background(&mut self, env: &Env) {
+        if self.is_freeing {
+            return;
+        }
+        if let Some((core, tasks)) = env.executor() {
+            self.is_freeing = true;
+            tasks.spawn(free(core));
+        }
+    }
+
+    /// Frees a bounded amount. Returns whether more is left.
+    fn free_some(&mut self, counters: &mut Counters) -> bool {
+        // Large objects in the garbage move to the lazy-free queue, and still count as pending.
+        let before = self.pending_frees();
+        if let Some(garbage) = self.garbage.front_mut()
+            && !garbage.drop_some(FREE_PER_TURN)
+        {
+            self.garbage.pop_front();
+        }
+        self.is_freeing = lazy_free::free_some(FREE_PER_TURN) || !self.garbage.is_empty();
+        counters.lazyfreed_objects += (before - self.pending_frees()) as u64;
+        self.is_freeing
+    }
+
+    /// Returns the number of keys and objects waiting to be freed.
+    pub fn pending_frees(&self) -> usize {
+        self.garbage.iter().map(Garbage::entries).sum::<usize>() + lazy_free::len()
+    }
+
+    /// Turns active expiry on or off, for DEBUG SET-ACTIVE-EXPIRE.
+    pub fn set_active_expiry(&mut self, on: bool) {
+        self.active_expiry_disabled = !on;
     }
 }
 
@@ -93,7 +171,7 @@ async fn run_periodic_work(core: Rc<Core<Shard>>) {
 
 /// Frees flushed data, a few entries per turn, until none is left.
 async fn free(core: Rc<Core<Shard>>) {
-    while core.with(|shard, _| shard.free_some()) {
+    while core.with(|shard, _| shard.data.upkeep.free_some(&mut shard.metrics.stats.counters)) {
         core.tasks.turn().await;
     }
 }
@@ -104,7 +182,13 @@ async fn compact(core: Rc<Core<Shard>>) {
     while core.with(|shard, _| shard.data.keyspace.compact_some(&mut walk, COMPACT_PER_TURN)) {
         core.tasks.turn().await;
     }
-    core.with(|shard, io| shard.end_compaction(io, &walk));
+    core.with(|shard, io| {
+        shard.data.upkeep.is_compacting = false;
+        // A moved value may have been allocated by its client's shard, so all shards release memory.
+        if walk.moved_bytes() > 0 {
+            shard.notify_all(io, || Notice::ReleaseMemory);
+        }
+    });
 }
 
 impl Shard {
@@ -118,12 +202,12 @@ impl Shard {
         self.clients.trim_spare_buffers();
         self.batches.shed();
         io.free_idle_mailboxes();
-        self.give_back_memory();
+        self.data.upkeep.give_back_memory(&self.env);
         self.sweep_clients(io);
         self.find_hung_up(io);
         self.maintain_tracking_table();
         self.check_tls_files();
-        self.note_importing();
+        self.data.note_importing(&self.env, &self.pauses);
         self.scripts.tend();
         self.migrate_pool.close_timed_out_links(io);
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
@@ -131,51 +215,9 @@ impl Shard {
         io.tick_again();
     }
 
-    /// Compacts the data and makes the allocator release its free pages once enough has been freed. The allocator would
-    /// otherwise delay that.
-    pub(in crate::shard) fn give_back_memory(&mut self) {
-        let used = self.update_peak_memory();
-        let enough = (GIVE_BACK_BYTES / self.env.shards() as i64).max(used / 4);
-        let is_quiet = self.data.upkeep.garbage.is_empty() && lazy_free::is_empty();
-        // Memory freed after a running compaction has passed it is left for the next one.
-        if self.data.upkeep.highest_bytes - used >= enough && is_quiet && !self.data.upkeep.is_compacting {
-            self.data.upkeep.highest_bytes = used;
-            self.compact_memory();
-        }
-    }
-
-    /// Releases free pages at once, and starts compacting pages that only a few entries keep alive.
-    pub(in crate::shard) fn compact_memory(&mut self) {
-        memory::release();
-        if self.data.upkeep.is_compacting {
-            return;
-        }
-        if let Some((core, tasks)) = self.env.executor() {
-            self.data.upkeep.is_compacting = true;
-            tasks.spawn(compact(core));
-        }
-    }
-
-    /// Finishes a compaction, and asks all shards to release memory: a moved value may have been allocated by its
-    /// client's shard.
-    fn end_compaction(&mut self, io: &mut ShardIo, walk: &Compaction) {
-        self.data.upkeep.is_compacting = false;
-        if walk.moved_bytes() == 0 {
-            return;
-        }
-        self.notify_all(io, || Notice::ReleaseMemory);
-    }
-
-    /// Updates the peak memory use and returns the current use.
-    fn update_peak_memory(&mut self) -> i64 {
-        let used = memory::thread_bytes();
-        self.data.upkeep.highest_bytes = self.data.upkeep.highest_bytes.max(used);
-        used
-    }
-
     /// Runs one bounded step of active expiry. Returns whether there is more to do now.
     pub(in crate::shard) fn expire_some(&mut self, io: &mut ShardIo, now_ms: u64, entries: usize) -> bool {
-        if self.is_data_frozen() || self.data.upkeep.active_expiry_disabled {
+        if is_frozen(&self.pauses, self.transactions.locks()) || self.data.upkeep.active_expiry_disabled {
             return false;
         }
         if self.env.role.is_replica() {
@@ -191,43 +233,5 @@ impl Shard {
             self.process_key_changes(io, None);
         }
         !progress.complete && progress.expired + progress.fields > 0
-    }
-
-    /// Queues a dropped table for incremental freeing.
-    pub(in crate::shard) fn discard(&mut self, garbage: Garbage) {
-        // Memory use may have grown since the last housekeeping round.
-        self.update_peak_memory();
-        self.data.upkeep.garbage.push_back(garbage);
-        self.free_in_background();
-    }
-
-    /// Starts the lazy-free task unless it is running.
-    #[cold]
-    pub(in crate::shard) fn free_in_background(&mut self) {
-        if self.data.upkeep.is_freeing {
-            return;
-        }
-        if let Some((core, tasks)) = self.env.executor() {
-            self.data.upkeep.is_freeing = true;
-            tasks.spawn(free(core));
-        }
-    }
-
-    fn free_some(&mut self) -> bool {
-        // Large objects in the garbage move to the lazy-free queue, and still count as pending.
-        let before = self.pending_frees();
-        if let Some(garbage) = self.data.upkeep.garbage.front_mut()
-            && !garbage.drop_some(FREE_PER_TURN)
-        {
-            self.data.upkeep.garbage.pop_front();
-        }
-        self.data.upkeep.is_freeing = lazy_free::free_some(FREE_PER_TURN) || !self.data.upkeep.garbage.is_empty();
-        self.metrics.stats.counters.lazyfreed_objects += (before - self.pending_frees()) as u64;
-        self.data.upkeep.is_freeing
-    }
-
-    /// Returns the number of keys and objects waiting to be freed.
-    pub(in crate::shard) fn pending_frees(&self) -> usize {
-        self.data.upkeep.garbage.iter().map(Garbage::entries).sum::<usize>() + lazy_free::len()
     }
 }

@@ -13,16 +13,20 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::{Data, Locks, is_frozen};
 use crate::base::memory;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::{Policy, PolicyKind};
+use crate::observe::stats::Counters;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, PauseReason};
+use crate::shard::clients::pauses::Pauses;
 use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_A_COMMAND, EVICTIONS_PER_TURN, OVERSHOOT_BYTES};
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
-use crate::shard::{Message, Notice, Shard, ShardIo};
+use crate::shard::{Env, Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
 use crate::types::lazy_free;
@@ -88,19 +92,29 @@ pub struct Eviction {
     above_limit: Option<(Instant, Instant)>,
 }
 
-impl Shard {
+/// The data, with what decides whether and which keys may be evicted.
+pub struct Evictor<'a> {
+    env: &'a Env,
+    data: &'a mut Data,
+    gates: &'a mut Gates,
+    locks: &'a Locks,
+    pauses: &'a Pauses,
+    counters: &'a mut Counters,
+}
+
+impl Evictor<'_> {
     /// Evicts to make room for a command, or refuses it. Only called while `maxmemory` is set.
     ///
     /// The shard evicts its own keys, and asks fuller shards to do the same in their next tick. The command is refused
     /// only if memory is still above the limit and no shard has anything to evict.
-    pub(in crate::shard) fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
+    pub fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
         self.make_room_for(self.env.commands.get(id).flags)
     }
 
     /// Evicts to make room for an operation with these command flags, or refuses it.
-    pub(in crate::shard) fn make_room_for(&mut self, flags: Flags) -> Result<(), Error> {
+    pub fn make_room_for(&mut self, flags: Flags) -> Result<(), Error> {
         // As in Redis, nothing is evicted while clients are paused.
-        let has_room = !self.above_limit() || self.gates.paused || self.evict_for_command();
+        let has_room = !is_above_limit(self.env, *self.gates) || self.gates.paused || self.evict_for_command();
         match flags.has(Flags::DENYOOM) {
             true if !has_room => return Err(Error::OutOfMemory),
             true => self.expect_evictable(),
@@ -116,11 +130,11 @@ impl Shard {
         }
         self.data.eviction.is_wanted = true;
         self.evict(EVICTIONS_A_COMMAND);
-        if !self.above_limit() {
+        if !is_above_limit(self.env, *self.gates) {
             return true;
         }
         self.publish_evictable();
-        if !self.can_shrink() {
+        if !can_shrink(self.env) {
             return false;
         }
         // The rest is evicted in the background, and later commands may have to wait for that.
@@ -140,7 +154,7 @@ impl Shard {
         }
         let kind = self.data.policy.kind;
         // Under a volatile policy, writes of keys without a TTL must not admit each other through this guess.
-        if kind != PolicyKind::NoEviction && !(kind.is_volatile() && self.above_limit()) {
+        if kind != PolicyKind::NoEviction && !(kind.is_volatile() && is_above_limit(self.env, *self.gates)) {
             evictable.store(1, Ordering::Relaxed);
             self.data.eviction.published_ms = 0;
         }
@@ -149,8 +163,8 @@ impl Shard {
     /// Parks the client and returns true if its command must wait for eviction. The command is then retried later. Only
     /// called while the `full` gate is on.
     #[cold]
-    pub(in crate::shard) fn waits_for_memory(&mut self, client: &mut Client) -> bool {
-        if !self.is_memory_full() {
+    pub fn waits_for_memory(&mut self, client: &mut Client) -> bool {
+        if !is_memory_full(self.env, self.gates) {
             return false;
         }
         self.start_evicting();
@@ -164,62 +178,27 @@ impl Shard {
     /// Returns whether the next remote command must wait, because remote commands have allocated too much since this
     /// shard found memory full.
     #[cold]
-    pub(in crate::shard) fn has_filled_memory(&mut self, next: CommandId) -> bool {
+    pub fn has_filled_memory(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
         let waits = grown > OVERSHOOT_BYTES as i64
             && self.env.commands.get(next).flags.has(Flags::DENYOOM)
-            && self.is_memory_full();
+            && is_memory_full(self.env, self.gates);
         if waits {
             self.start_evicting();
         }
         waits && self.data.eviction.is_on
     }
 
-    /// Returns whether memory is so far above the limit that allocating commands must wait for eviction. False during a
-    /// client pause: nothing is evicted then, writers already wait, and readers should not queue up after them.
-    pub(in crate::shard) fn is_memory_full(&mut self) -> bool {
-        if self.gates.full {
-            let limit = self.env.config.maxmemory as usize;
-            let is_above = self.gates.memory_limit && self.counted_bytes() > limit.saturating_add(OVERSHOOT_BYTES);
-            self.gates.full = is_above && !self.gates.paused && self.can_shrink();
-        }
-        self.gates.full
-    }
-
-    /// Returns whether this shard enforces `maxmemory`. A replica normally leaves that to its primary, and the node's
-    /// own files are loaded in full.
-    pub(in crate::shard) fn enforces_maxmemory(&self) -> bool {
-        self.env.config.maxmemory > 0
-            && match self.env.role {
-                Role::Primary => true,
-                Role::Replica { .. } => !self.env.config.replica_ignore_maxmemory,
-                Role::Restoring => false,
-            }
-    }
-
-    /// Returns the bytes in use, excluding replica buffers and invalidations for evicted keys, which eviction would
-    /// only increase.
-    fn counted_bytes(&self) -> usize {
-        let uncounted = self.env.shared.uncounted_bytes.load(Ordering::Relaxed) + memory::uncounted_bytes();
-        memory::used_bytes().saturating_sub(uncounted)
-    }
-
-    /// Returns whether eviction is needed. Memory awaiting lazy freeing counts as free.
-    fn above_limit(&self) -> bool {
-        self.gates.memory_limit
-            && self.counted_bytes().saturating_sub(lazy_free::all_bytes()) > self.env.config.maxmemory as usize
-    }
-
     /// Accumulates the sampled time above `maxmemory`, and returns the length of the current period above it. The limit
     /// is node-wide, so only the first shard counts.
-    pub(in crate::shard) fn sample_time_above_limit(&mut self) -> Duration {
+    pub fn sample_time_above_limit(&mut self) -> Duration {
         let earlier = self.data.eviction.above_limit.take();
-        if self.env.id != 0 || !self.above_limit() {
+        if self.env.id != 0 || !is_above_limit(self.env, *self.gates) {
             return Duration::ZERO;
         }
         let now = Instant::now();
         let (first, latest) = earlier.unwrap_or((now, now));
-        self.metrics.stats.counters.eviction_exceeded_nanos += (now - latest).as_nanos() as u64;
+        self.counters.eviction_exceeded_nanos += (now - latest).as_nanos() as u64;
         self.data.eviction.above_limit = Some((first, now));
         now - first
     }
@@ -227,15 +206,14 @@ impl Shard {
     /// Evicts until memory is within the limit or this shard's share of `entries` is gone, and returns the number
     /// evicted. Locked keys are skipped, because a MULTI block that wrote them is not logged yet.
     fn evict(&mut self, entries: usize) -> usize {
-        if self.is_data_frozen() {
+        if is_frozen(self.pauses, self.locks) {
             return 0;
         }
-        let enough = self.eviction_share(entries);
+        let enough = eviction_share(self.env, entries);
         let mut evicted = 0;
-        while evicted < enough && self.above_limit() {
-            let locks = self.transactions.locks();
+        while evicted < enough && is_above_limit(self.env, *self.gates) {
             let is_evictable =
-                |hash| locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
+                |hash| self.locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
             if self.data.keyspace.evict_one(&self.data.policy, self.env.now_ms, is_evictable).is_none() {
                 break;
             }
@@ -244,27 +222,10 @@ impl Shard {
         evicted
     }
 
-    /// Scales `entries` by this shard's share of all evictable keys, so that a skewed keyspace shrinks where it is
-    /// largest. Returns at least 1, so that no shard grows while memory is above the limit.
-    fn eviction_share(&self, entries: usize) -> usize {
-        let count = |shard: usize| self.env.shared.of(shard).evictable.load(Ordering::Relaxed);
-        let all: usize = (0..self.env.shards()).map(count).sum();
-        if all == 0 {
-            return entries;
-        }
-        let even = (all / self.env.shared.active_shards()).max(1);
-        (entries * count(self.env.id) / even).max(1)
-    }
-
-    /// Returns whether any shard has an evictable key or pending lazy frees.
-    fn can_shrink(&self) -> bool {
-        (0..self.env.shards()).any(|shard| self.env.shared.of(shard).evictable.load(Ordering::Relaxed) > 0)
-    }
-
     /// Starts background eviction if memory is above the limit, even if no client sends a command.
-    pub(in crate::shard) fn enforce_maxmemory(&mut self) {
+    pub fn enforce_maxmemory(&mut self) {
         self.sample_time_above_limit();
-        if self.data.policy.kind != PolicyKind::NoEviction && self.above_limit() {
+        if self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates) {
             self.start_evicting();
         }
     }
@@ -279,42 +240,6 @@ impl Shard {
         }
     }
 
-    /// Runs one bounded step of background eviction.
-    fn evict_turn(&mut self, io: &mut ShardIo) -> Remaining {
-        let evicted = self.evict_in_background(io);
-        self.publish_evictable();
-        if !self.is_memory_full() {
-            for socket in std::mem::take(&mut self.data.eviction.waiting) {
-                self.with_connection(socket, |shard, connection| {
-                    shard.resume_client(&mut connection.client, PauseReason::MEMORY)
-                });
-            }
-            io.tick_again();
-        }
-        let wanted = self.data.policy.kind != PolicyKind::NoEviction && self.above_limit();
-        // The remaining evictable keys may be on other shards.
-        self.data.eviction.is_wanted |= wanted;
-        self.data.eviction.is_on =
-            self.gates.full || (wanted && (evicted > 0 || self.gates.locks || self.is_data_frozen()));
-        match self.data.eviction.is_on {
-            false => Remaining::Nothing,
-            true if evicted > 0 => Remaining::More,
-            true => Remaining::Others,
-        }
-    }
-
-    /// Evicts outside any command, so the changes have no author.
-    fn evict_in_background(&mut self, io: &mut ShardIo) -> usize {
-        if self.data.policy.kind == PolicyKind::NoEviction {
-            return 0;
-        }
-        let evicted = self.evict(EVICTIONS_PER_TURN);
-        if !self.data.keyspace.changes.is_empty() {
-            self.process_key_changes(io, None);
-        }
-        evicted
-    }
-
     /// Publishes this shard's number of evictable keys plus objects awaiting lazy freeing.
     fn publish_evictable(&mut self) {
         self.data.eviction.published_ms = self.env.now_ms;
@@ -322,12 +247,12 @@ impl Shard {
             PolicyKind::NoEviction => 0,
             kind => self.data.keyspace.evictable(kind.is_volatile()),
         };
-        self.env.shared.of(self.env.id).evictable.store(keys + self.pending_frees(), Ordering::Relaxed);
+        self.env.shared.of(self.env.id).evictable.store(keys + self.data.upkeep.pending_frees(), Ordering::Relaxed);
     }
 
     /// Publishes this shard's evictable count and, if memory was above the limit, asks fuller shards to evict. Runs at
     /// the end of each tick while `maxmemory` is set.
-    pub(in crate::shard) fn share_eviction(&mut self, io: &mut ShardIo) {
+    pub fn share_eviction(&mut self, io: &mut ShardIo) {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
         if wanted || self.env.now_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS {
             self.publish_evictable();
@@ -341,5 +266,107 @@ impl Shard {
         for shard in (0..self.env.shards()).filter(|shard| *shard != self.env.id && count(*shard) > own) {
             io.post(shard, Message::Notice(Box::new(Notice::Evict)));
         }
+    }
+
+    /// Decides whether background eviction continues after a turn that evicted `evicted` keys.
+    fn end_turn(&mut self, evicted: usize) -> Remaining {
+        let wanted = self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates);
+        // The remaining evictable keys may be on other shards.
+        self.data.eviction.is_wanted |= wanted;
+        self.data.eviction.is_on =
+            self.gates.full || (wanted && (evicted > 0 || self.gates.locks || is_frozen(self.pauses, self.locks)));
+        match self.data.eviction.is_on {
+            false => Remaining::Nothing,
+            true if evicted > 0 => Remaining::More,
+            true => Remaining::Others,
+        }
+    }
+}
+
+/// Returns whether memory is so far above the limit that allocating commands must wait for eviction. False during a
+/// client pause: nothing is evicted then, writers already wait, and readers should not queue up after them.
+pub fn is_memory_full(env: &Env, gates: &mut Gates) -> bool {
+    if gates.full {
+        let limit = env.config.maxmemory as usize;
+        let is_above = gates.memory_limit && counted_bytes(env) > limit.saturating_add(OVERSHOOT_BYTES);
+        gates.full = is_above && !gates.paused && can_shrink(env);
+    }
+    gates.full
+}
+
+/// Returns whether this shard enforces `maxmemory`. A replica normally leaves that to its primary, and the node's
+/// own files are loaded in full.
+pub fn enforces_maxmemory(env: &Env) -> bool {
+    env.config.maxmemory > 0
+        && match env.role {
+            Role::Primary => true,
+            Role::Replica { .. } => !env.config.replica_ignore_maxmemory,
+            Role::Restoring => false,
+        }
+}
+
+/// Returns the bytes in use, excluding replica buffers and invalidations for evicted keys, which eviction would
+/// only increase.
+fn counted_bytes(env: &Env) -> usize {
+    let uncounted = env.shared.uncounted_bytes.load(Ordering::Relaxed) + memory::uncounted_bytes();
+    memory::used_bytes().saturating_sub(uncounted)
+}
+
+/// Returns whether eviction is needed. Memory awaiting lazy freeing counts as free.
+fn is_above_limit(env: &Env, gates: Gates) -> bool {
+    gates.memory_limit && counted_bytes(env).saturating_sub(lazy_free::all_bytes()) > env.config.maxmemory as usize
+}
+
+/// Scales `entries` by this shard's share of all evictable keys, so that a skewed keyspace shrinks where it is
+/// largest. Returns at least 1, so that no shard grows while memory is above the limit.
+fn eviction_share(env: &Env, entries: usize) -> usize {
+    let count = |shard: usize| env.shared.of(shard).evictable.load(Ordering::Relaxed);
+    let all: usize = (0..env.shards()).map(count).sum();
+    if all == 0 {
+        return entries;
+    }
+    let even = (all / env.shared.active_shards()).max(1);
+    (entries * count(env.id) / even).max(1)
+}
+
+/// Returns whether any shard has an evictable key or pending lazy frees.
+fn can_shrink(env: &Env) -> bool {
+    (0..env.shards()).any(|shard| env.shared.of(shard).evictable.load(Ordering::Relaxed) > 0)
+}
+
+impl Shard {
+    /// Lends out the parts that eviction works on.
+    #[inline]
+    pub(in crate::shard) fn evictor(&mut self) -> Evictor<'_> {
+        Evictor {
+            env: &self.env,
+            data: &mut self.data,
+            gates: &mut self.gates,
+            locks: self.transactions.locks(),
+            pauses: &self.pauses,
+            counters: &mut self.metrics.stats.counters,
+        }
+    }
+
+    /// Runs one bounded step of background eviction.
+    fn evict_turn(&mut self, io: &mut ShardIo) -> Remaining {
+        let mut evicted = 0;
+        if self.data.policy.kind != PolicyKind::NoEviction {
+            evicted = self.evictor().evict(EVICTIONS_PER_TURN);
+            if !self.data.keyspace.changes.is_empty() {
+                // No command is running, so the changes have no author.
+                self.process_key_changes(io, None);
+            }
+        }
+        self.evictor().publish_evictable();
+        if !is_memory_full(&self.env, &mut self.gates) {
+            for socket in std::mem::take(&mut self.data.eviction.waiting) {
+                self.with_connection(socket, |shard, connection| {
+                    shard.resume_client(&mut connection.client, PauseReason::MEMORY)
+                });
+            }
+            io.tick_again();
+        }
+        self.evictor().end_turn(evicted)
     }
 }

@@ -10,12 +10,15 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::Data;
 use crate::commands::keys;
 use crate::resp::{Args, Out};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::{Call, Route};
-use crate::shard::{Shard, Shared};
+use crate::shard::{Env, Shared};
 use crate::slots;
 use crate::transaction::locks::{Claims, Mode};
 
@@ -82,14 +85,97 @@ impl Unsaved {
     pub fn is_waited_for(&self) -> bool {
         !self.waiting.is_empty()
     }
+
+    /// Records a write that may affect any key of this shard.
+    pub fn note_any_key(&mut self, gates: Gates) {
+        if gates.unsaved {
+            self.anything = self.open();
+        }
+    }
+
+    /// Returns whether keys lent to another shard may have writes that are not on disk.
+    pub fn affects(&mut self, env: &Env, claims: &Claims) -> bool {
+        let below = env.shared.on_disk_below();
+        self.advance(below);
+        let saved = self.saved;
+        self.elsewhere > below
+            || self.anything > saved
+            || claims.keys().iter().any(|(key, _)| *self.last(key.hash) > saved)
+    }
+
+    /// Records that keys lent for writing have been returned by another shard.
+    pub fn note_returned(&mut self, env: &Env, gates: Gates, claims: &Claims) {
+        let mut modes = claims.keys().iter().map(|(_, mode)| *mode).chain(claims.whole());
+        if gates.unsaved && modes.any(|mode| mode == Mode::Exclusive) {
+            self.note_written_elsewhere(env, gates);
+        }
+    }
+
+    /// Records that another shard wrote keys that are here now, in a batch that is already numbered.
+    pub fn note_written_elsewhere(&mut self, env: &Env, gates: Gates) {
+        if gates.unsaved {
+            self.elsewhere = env.shared.sequencer.next();
+        }
+    }
+
+    /// Records that a batch of this shard was closed.
+    pub(super) fn note_closed(&mut self, gates: Gates, number: u64) {
+        if gates.unsaved {
+            self.closed.push_back(number);
+        }
+    }
+
+    /// Takes the output that may be sent to a client now.
+    pub fn take_saved_output(&mut self, env: &Env, client: &mut Client) -> Option<Out> {
+        let (output, shared) = (&mut client.output, &env.shared);
+        if let Some(unsaved) = &output.awaiting_fsync {
+            let is_saved = unsaved.0 <= shared.on_disk_below();
+            return output.awaiting_fsync.take_if(|_| is_saved).map(|unsaved| unsaved.1);
+        }
+        let out = std::mem::take(&mut output.ready);
+        if !std::mem::take(&mut output.reply_needs_fsync) {
+            return Some(out);
+        }
+        // Every batch that the output can reveal is already closed, on any shard.
+        let number = env.shared.sequencer.next();
+        shared.awaits_disk(env.id);
+        if number <= shared.on_disk_below() {
+            return Some(out);
+        }
+        output.awaiting_fsync = Some(Box::new((number, out)));
+        self.waiting.push_back((number, client.socket));
+        None
+    }
+
+    /// Releases the replies whose writes have reached the disk. Returns true if no reply waits any more, so that the
+    /// gates must be recomputed.
+    pub fn release_saved(&mut self, env: &Env, clients: &mut ClientTable) -> bool {
+        loop {
+            let below = env.shared.on_disk_below();
+            self.advance(below);
+            while let Some((number, socket)) = self.waiting.front().copied()
+                && number <= below
+            {
+                self.waiting.pop_front();
+                clients.mark_socket_for_flush(socket);
+            }
+            if self.waiting.is_empty() {
+                return true;
+            }
+            env.shared.awaits_disk(env.id);
+            if env.shared.on_disk_below() == below {
+                return false;
+            }
+        }
+    }
 }
 
-impl Shard {
+impl Data {
     /// Records a finished command's writes, and returns whether its reply reveals data that is not on disk.
     #[inline(never)]
-    pub(in crate::shard) fn reply_needs_fsync(&mut self, call: &Call, args: &Args<'_>, changed: bool) -> bool {
-        let below = self.env.shared.on_disk_below();
-        let (unsaved, keyspace) = (&mut self.data.unsaved, &self.data.keyspace);
+    pub fn reply_needs_fsync(&mut self, env: &Env, route: Route, call: &Call, args: &Args<'_>, changed: bool) -> bool {
+        let below = env.shared.on_disk_below();
+        let (unsaved, keyspace) = (&mut self.unsaved, &self.keyspace);
         unsaved.advance(below);
         let (open, saved) = (unsaved.open(), unsaved.saved);
         let mut needs_fsync = changed || unsaved.elsewhere > below || unsaved.anything > saved;
@@ -104,96 +190,14 @@ impl Shard {
             let key = args.get(index);
             keyspace.hash(key, slots::slot_of(key)).hash
         };
-        match self.dispatch.route(call.id) {
+        match route {
             Route::One(index) => look(call.hash.map_or_else(|| hash_of(index.into()), |hash| hash.hash)),
             Route::Many | Route::Blocking => {
                 // If the keys cannot be extracted, the command failed and revealed nothing.
-                let _ = keys::for_each_key(self.env.commands.get(call.id), args, |index| look(hash_of(index)));
+                let _ = keys::for_each_key(env.commands.get(call.id), args, |index| look(hash_of(index)));
             }
-            Route::Keyless => needs_fsync = self.env.commands.get(call.id).may_reveal_data(),
+            Route::Keyless => needs_fsync = env.commands.get(call.id).may_reveal_data(),
         }
         needs_fsync
-    }
-
-    /// Records a write that may affect any key of this shard.
-    pub(in crate::shard) fn note_unsaved(&mut self) {
-        if self.gates.unsaved {
-            self.data.unsaved.anything = self.data.unsaved.open();
-        }
-    }
-
-    /// Returns whether keys lent to another shard may have writes that are not on disk.
-    pub(in crate::shard) fn lends_unsaved(&mut self, claims: &Claims) -> bool {
-        let (below, unsaved) = (self.env.shared.on_disk_below(), &mut self.data.unsaved);
-        unsaved.advance(below);
-        let saved = unsaved.saved;
-        unsaved.elsewhere > below
-            || unsaved.anything > saved
-            || claims.keys().iter().any(|(key, _)| *unsaved.last(key.hash) > saved)
-    }
-
-    /// Records that keys lent for writing have been returned by another shard.
-    pub(in crate::shard) fn note_returned(&mut self, claims: &Claims) {
-        let mut modes = claims.keys().iter().map(|(_, mode)| *mode).chain(claims.whole());
-        if self.gates.unsaved && modes.any(|mode| mode == Mode::Exclusive) {
-            self.note_written_elsewhere();
-        }
-    }
-
-    /// Records that another shard wrote keys that are here now, in a batch that is already numbered.
-    pub(in crate::shard) fn note_written_elsewhere(&mut self) {
-        if self.gates.unsaved {
-            self.data.unsaved.elsewhere = self.env.shared.sequencer.next();
-        }
-    }
-
-    /// Records that a batch of this shard was closed.
-    pub(super) fn note_closed(&mut self, number: u64) {
-        if self.gates.unsaved {
-            self.data.unsaved.closed.push_back(number);
-        }
-    }
-
-    /// Takes the output that may be sent to a client now.
-    pub(in crate::shard) fn take_saved_output(&mut self, client: &mut Client) -> Option<Out> {
-        let (output, shared) = (&mut client.output, &self.env.shared);
-        if let Some(unsaved) = &output.awaiting_fsync {
-            let is_saved = unsaved.0 <= shared.on_disk_below();
-            return output.awaiting_fsync.take_if(|_| is_saved).map(|unsaved| unsaved.1);
-        }
-        let out = std::mem::take(&mut output.ready);
-        if !std::mem::take(&mut output.reply_needs_fsync) {
-            return Some(out);
-        }
-        // Every batch that the output can reveal is already closed, on any shard.
-        let number = self.env.shared.sequencer.next();
-        shared.awaits_disk(self.env.id);
-        if number <= shared.on_disk_below() {
-            return Some(out);
-        }
-        output.awaiting_fsync = Some(Box::new((number, out)));
-        self.data.unsaved.waiting.push_back((number, client.socket));
-        None
-    }
-
-    /// Releases the replies whose writes have reached the disk.
-    pub(in crate::shard) fn release_saved(&mut self) {
-        loop {
-            let below = self.env.shared.on_disk_below();
-            self.data.unsaved.advance(below);
-            while let Some((number, socket)) = self.data.unsaved.waiting.front().copied()
-                && number <= below
-            {
-                self.data.unsaved.waiting.pop_front();
-                self.clients.mark_socket_for_flush(socket);
-            }
-            if self.data.unsaved.waiting.is_empty() {
-                return self.set_gates();
-            }
-            self.env.shared.awaits_disk(self.env.id);
-            if self.env.shared.on_disk_below() == below {
-                return;
-            }
-        }
     }
 }

@@ -6,10 +6,13 @@
 
 pub mod background;
 pub mod eviction;
+mod forwarders;
 pub mod fsync_gate;
+mod importing;
 pub mod key_changes;
 pub mod loading;
 pub mod own_expiries;
+mod slots;
 pub mod snapshot;
 mod write_log;
 
@@ -17,17 +20,24 @@ use std::ops::Range;
 
 use tracing::error;
 
+use importing::Importing;
+pub use slots::MovedData;
+
+use super::Env;
+use super::clients::pauses::Pauses;
 use super::limits::MAX_STRING_BYTES;
-use super::migration::Importing;
 use super::pipeline::call::{Call, Route};
+use super::transactions::Waiter;
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::config::Config;
 use crate::journal::log::Log;
-use crate::keyspace::{Changes, KeyView, Keyspace, Policy};
+use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
 use crate::rdb::Compression;
 use crate::resp::{Args, Writer};
+use crate::slots::SlotSet;
+use crate::transaction::locks::LockTable;
 use crate::types::{Encodings, hash, list, set, stream, zset};
 
 pub struct Data {
@@ -36,8 +46,8 @@ pub struct Data {
     borrowed: Option<Box<Keyspace>>,
     pub log: Log,
     /// Whether replicas or files need the log. `logs_for_export` says whether a slot migration does.
-    pub logs_for_stream: bool,
-    pub logs_for_export: bool,
+    logs_for_stream: bool,
+    logs_for_export: bool,
     pub importing: Importing,
     /// Number of changes to the data, for INFO's `rdb_changes_since_last_save`.
     pub changes: u64,
@@ -188,6 +198,126 @@ impl Data {
     pub fn is_loading(&self) -> bool {
         self.load.is_some()
     }
+
+    /// Returns the number of keys in all databases.
+    pub fn key_count(&self) -> usize {
+        (0..self.keyspace.databases()).map(|database| self.keyspace.len(database)).sum()
+    }
+
+    /// Returns the number of changes to the data since start-up.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
+    /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
+    pub fn reset_expiry_mode(&mut self, env: &Env, pauses: &Pauses) {
+        let stays = env.role.is_replica() || pauses.is_paused();
+        self.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
+    }
+
+    pub fn settings(&self) -> Settings {
+        Settings {
+            logs_for_stream: self.logs_for_stream,
+            logs_for_export: self.logs_for_export,
+            aborted_snapshot: self.snapshots.aborted,
+            importing: self.importing.slots.clone(),
+            active_expiry_disabled: self.upkeep.active_expiry_disabled,
+        }
+    }
+
+    pub fn apply_settings(&mut self, settings: Settings) {
+        self.log_for_stream(settings.logs_for_stream);
+        self.log_for_export(settings.logs_for_export);
+        self.snapshots.aborted = settings.aborted_snapshot;
+        self.importing.slots = settings.importing;
+        self.upkeep.active_expiry_disabled = settings.active_expiry_disabled;
+    }
+}
+
+/// Access to the sub-parts.
+impl Data {
+    #[inline]
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    #[inline]
+    pub fn keyspace_mut(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
+    }
+
+    #[inline]
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    #[inline]
+    pub fn log_mut(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
+    #[inline]
+    pub fn importing(&self) -> &Importing {
+        &self.importing
+    }
+
+    #[inline]
+    pub fn snapshots(&self) -> &snapshot::Snapshots {
+        &self.snapshots
+    }
+
+    #[inline]
+    pub fn snapshots_mut(&mut self) -> &mut snapshot::Snapshots {
+        &mut self.snapshots
+    }
+
+    #[inline]
+    pub fn unsaved(&self) -> &fsync_gate::Unsaved {
+        &self.unsaved
+    }
+
+    #[inline]
+    pub fn unsaved_mut(&mut self) -> &mut fsync_gate::Unsaved {
+        &mut self.unsaved
+    }
+
+    #[inline]
+    pub fn own_expiries(&self) -> &own_expiries::OwnExpiries {
+        &self.own_expiries
+    }
+
+    #[inline]
+    pub fn own_expiries_mut(&mut self) -> &mut own_expiries::OwnExpiries {
+        &mut self.own_expiries
+    }
+
+    #[inline]
+    pub fn upkeep(&self) -> &background::Upkeep {
+        &self.upkeep
+    }
+
+    #[inline]
+    pub fn upkeep_mut(&mut self) -> &mut background::Upkeep {
+        &mut self.upkeep
+    }
+}
+
+/// The state of [`Data`] that is identical on every shard. A shard that joins a running node starts with a copy.
+pub struct Settings {
+    logs_for_stream: bool,
+    logs_for_export: bool,
+    aborted_snapshot: Option<u64>,
+    importing: Option<SlotSet>,
+    active_expiry_disabled: bool,
+}
+
+type Locks = LockTable<Waiter>;
+
+/// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The lock
+/// may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on a replica.
+fn is_frozen(pauses: &Pauses, locks: &Locks) -> bool {
+    pauses.is_paused() || locks.is_shard_exclusive()
 }
 
 /// Upper bounds on the element count and total bytes of a compact collection, regardless of the directives. Redis has

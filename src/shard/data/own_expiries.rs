@@ -11,10 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::Data;
 use crate::resp::Args;
 use crate::shard::limits::OWN_EXPIRIES;
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::transaction::checkout::{for_each_claim, lock_key};
 use crate::transaction::locks::Mode;
 use crate::transaction::waiters::KeyId;
@@ -35,7 +36,12 @@ impl OwnExpiries {
         self.times.len()
     }
 
-    fn note(&mut self, name: KeyId, at_ms: Option<u64>) {
+    pub fn clear(&mut self) {
+        *self = OwnExpiries::default();
+    }
+
+    /// Sets the deadline of a key that this shard owns, or forgets the key.
+    pub fn note(&mut self, name: KeyId, at_ms: Option<u64>) {
         if let Some(before) = self.times.remove(&name) {
             self.by_time.remove(&(before, name));
         }
@@ -85,29 +91,27 @@ impl OwnExpiries {
     }
 }
 
-impl Shard {
+impl Data {
     /// Records the deadlines of the keys that a client has just written on this replica.
     #[cold]
-    pub(in crate::shard) fn note_own_expiries(&mut self, call: &Call, args: &Args<'_>) {
-        for_each_claim(self.env.commands.get(call.id), args, call.database, |db, key, changes| {
-            if !changes || db >= self.data.keyspace.databases() {
+    pub fn note_own_expiries(&mut self, env: &Env, call: &Call, args: &Args<'_>) {
+        for_each_claim(env.commands.get(call.id), args, call.database, |db, key, changes| {
+            if !changes || db >= self.keyspace.databases() {
                 return;
             }
-            let name = KeyId::new(db, self.data.keyspace.hasher().hash(key));
-            let at_ms = self.data.view(db, self.env.now_ms, call.visiting).expire_at_ms(key).flatten();
-            self.data.own_expiries.unsent.push((name, at_ms));
+            let name = KeyId::new(db, self.keyspace.hasher().hash(key));
+            let at_ms = self.view(db, env.now_ms, call.visiting).expire_at_ms(key).flatten();
+            self.own_expiries.unsent.push((name, at_ms));
         });
     }
+}
 
+impl Shard {
     /// Sends the recorded deadlines to the shards that own the keys.
     pub(in crate::shard) fn send_own_expiries(&mut self, io: &mut ShardIo) {
         for (name, at_ms) in std::mem::take(&mut self.data.own_expiries.unsent) {
             self.notify(io, self.env.slots.shard_of(name.slot), Notice::OwnExpiry { name, at_ms });
         }
-    }
-
-    pub(in crate::shard) fn note_own_expiry(&mut self, name: KeyId, at_ms: Option<u64>) {
-        self.data.own_expiries.note(name, at_ms);
     }
 
     /// Removes up to `most` expired keys. Returns whether there may be more.

@@ -4,12 +4,17 @@
 //! is closed just before any output of the tick leaves this shard (see [`crate::journal::log`]).
 
 use super::Data;
+use crate::cluster::migration::Note;
 use crate::commands::propagation::Propagated;
 use crate::journal::log::LogBlock;
+use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::runtime::REPLICATION;
+use crate::session::table::ClientTable;
 use crate::shard::mesh::tasks::Call;
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::{Env, Message, Shard, ShardIo};
+use crate::slots::SlotSet;
 
 impl Data {
     /// Logs what a command propagates. `changed` means that the command itself changed data, as opposed to only
@@ -32,7 +37,7 @@ impl Data {
 
     /// Directs further log entries into `block`. Pending removals are logged first, outside the block: a block is
     /// ordered by its end, possibly ticks later, and a late removal would make replicas lose a newer value of the key.
-    pub(in crate::shard) fn begin_block(&mut self, block: LogBlock) {
+    pub fn begin_block(&mut self, block: LogBlock) {
         if self.log.is_on() {
             self.log_removals();
         }
@@ -40,7 +45,7 @@ impl Data {
     }
 
     /// Returns whether every write is in a numbered batch, or is held until a cut is over.
-    pub(in crate::shard) fn is_log_closed(&self) -> bool {
+    pub fn is_log_closed(&self) -> bool {
         let borrowed = self.borrowed.as_ref().map(|borrowed| &borrowed.removals);
         let has_removals =
             std::iter::once(&self.keyspace.removals).chain(borrowed).any(|removals| !removals.is_empty());
@@ -61,6 +66,69 @@ impl Data {
         self.keyspace.log_removals(on);
     }
 
+    /// Logs a keyless command on behalf of a client of this shard.
+    pub fn log_command(&mut self, gates: Gates, database: usize, args: &Args<'_>) {
+        if self.log.is_on() && !self.is_unlogged {
+            // Log removals first: after a SWAPDB they would refer to another database.
+            self.log_removals();
+            self.log.enter(1, |batch| batch.command(database, args));
+            self.unsaved.note_any_key(gates);
+        }
+    }
+
+    /// Logs a command that a task has executed.
+    pub fn log_call(&mut self, gates: Gates, clients: &mut ClientTable, call: &Call) {
+        self.log_for_call(clients, call, |data| data.log_command(gates, call.database, &call.args()));
+    }
+
+    /// Runs `enter` to log what a task propagates, as part of the enclosing block or script if there is one.
+    pub fn log_for_call(&mut self, clients: &mut ClientTable, call: &Call, enter: impl FnOnce(&mut Data)) {
+        if !self.log.is_on() {
+            return;
+        }
+        if let Some(log) = call.script_log.take() {
+            self.begin_block(log);
+            enter(self);
+            return call.script_log.set(Some(self.log.leave_block()));
+        }
+        let running = clients.get_mut(call.socket).and_then(|connection| connection.client.block.running.as_mut());
+        let Some(running) = running.filter(|_| call.locked) else { return enter(self) };
+        self.begin_block(std::mem::take(&mut running.log));
+        enter(self);
+        running.log = self.log.leave_block();
+    }
+
+    /// Logs a note about slots, for replicas and the append-only file.
+    pub fn log_slot_note(&mut self, note: Note, slots: &SlotSet) {
+        if self.log.is_on() {
+            self.log.enter(1, |batch| batch.words(0, &[b"PING", note.message(slots).as_bytes()]));
+        }
+    }
+
+    /// Closes the open batch, if it has entries, and sends it to the control executor.
+    fn send_log(&mut self, env: &Env, gates: &mut Gates, counters: &mut Counters, io: &mut ShardIo) {
+        self.log_removals();
+        let Some(batch) = self.log.close(&env.shared.sequencer) else { return };
+        self.unsaved.note_closed(*gates, batch.number);
+        counters.journal_batches += 1;
+        counters.journal_bytes += batch.bytes.len() as u64;
+        io.post(REPLICATION, Message::Log(batch));
+        // Send the batch before the replies, so that replicas get the write before its client can read from them.
+        io.flush_messages();
+        if env.shared.sequencer.must_pause_writers() {
+            gates.log_backpressure = true;
+        }
+    }
+
+    /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
+    pub fn is_log_behind(&self, env: &Env, gates: &mut Gates) -> bool {
+        if gates.log_backpressure {
+            gates.log_backpressure =
+                env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers(env.now_ms);
+        }
+        gates.log_backpressure
+    }
+
     /// Logs the keys and hash fields that expired or were evicted.
     fn log_removals(&mut self) {
         let borrowed = self.borrowed.as_mut().map(|borrowed| &mut borrowed.removals);
@@ -72,73 +140,13 @@ impl Data {
 }
 
 impl Shard {
-    /// Logs a keyless command on behalf of a client of this shard.
-    pub(in crate::shard) fn log_command(&mut self, database: usize, args: &Args<'_>) {
-        if self.data.log.is_on() && !self.data.is_unlogged {
-            // Log removals first: after a SWAPDB they would refer to another database.
-            self.data.log_removals();
-            self.data.log.enter(1, |batch| batch.command(database, args));
-            self.note_unsaved();
-        }
-    }
-
-    /// Logs a command that a task has executed.
-    pub(in crate::shard) fn log_call(&mut self, call: &Call) {
-        self.log_for_call(call, |shard| shard.log_command(call.database, &call.args()));
-    }
-
-    /// Runs `enter` to log what a task propagates, as part of the enclosing block or script if there is one.
-    pub(in crate::shard) fn log_for_call(&mut self, call: &Call, enter: impl Fn(&mut Shard)) {
-        if !self.data.log.is_on() {
-            return;
-        }
-        if let Some(log) = call.script_log.take() {
-            self.data.begin_block(log);
-            enter(self);
-            return call.script_log.set(Some(self.data.log.leave_block()));
-        }
-        let entered = self.with_connection(call.socket, |shard, connection| {
-            let Some(running) = connection.client.block.running.as_mut().filter(|_| call.locked) else { return false };
-            shard.data.begin_block(std::mem::take(&mut running.log));
-            enter(shard);
-            running.log = shard.data.log.leave_block();
-            true
-        });
-        if entered != Some(true) {
-            enter(self);
-        }
-    }
-
     /// Posts the invalidations and closes the log batch. Must run before anything else that reveals a write leaves this
     /// shard.
     #[inline]
     pub fn close_log(&mut self, io: &mut ShardIo) {
         self.post_invalidations(io);
         if self.data.log.is_on() {
-            self.send_log(io);
+            self.data.send_log(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);
         }
-    }
-
-    fn send_log(&mut self, io: &mut ShardIo) {
-        self.data.log_removals();
-        let Some(batch) = self.data.log.close(&self.env.shared.sequencer) else { return };
-        self.note_closed(batch.number);
-        self.metrics.stats.counters.journal_batches += 1;
-        self.metrics.stats.counters.journal_bytes += batch.bytes.len() as u64;
-        io.post(REPLICATION, Message::Log(batch));
-        // Send the batch before the replies, so that replicas get the write before its client can read from them.
-        io.flush_messages();
-        if self.env.shared.sequencer.must_pause_writers() {
-            self.gates.log_backpressure = true;
-        }
-    }
-
-    /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
-    pub(in crate::shard) fn is_log_behind(&mut self) -> bool {
-        if self.gates.log_backpressure {
-            self.gates.log_backpressure =
-                self.env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
-        }
-        self.gates.log_backpressure
     }
 }

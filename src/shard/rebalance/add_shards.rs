@@ -26,8 +26,8 @@ use crate::shard::control::Control;
 use crate::shard::limits::THREAD_POLL;
 use crate::shard::mesh::tasks::{ask, ask_control};
 use crate::shard::role::Role;
-use crate::shard::{Hold, Message, Notice, Shard, ShardIo};
-use crate::slots::{SlotMap, SlotSet, Topology};
+use crate::shard::{Hold, Message, Notice, Shard, ShardIo, data};
+use crate::slots::{SlotMap, Topology};
 use crate::tracking::Mode;
 
 const SHUTTING_DOWN_MESSAGE: &str = "the server is shutting down";
@@ -68,16 +68,12 @@ pub struct NodeState {
     users: acl::Change,
     role: Role,
     primary: Option<PrimaryAddress>,
-    logs_for_stream: bool,
-    logs_for_export: bool,
-    aborted_snapshot: Option<u64>,
+    data: data::Settings,
     /// Whether writes are paused for shutdown, the only hold that can begin while all keys are locked.
     is_shutting_down: bool,
     topology: Arc<Topology>,
-    importing: Option<SlotSet>,
     hot_keys: Option<HotKeys>,
     scripts_may_debug: bool,
-    active_expiry_disabled: bool,
 }
 
 /// Asks the main thread to start the shards that a configuration adds, if any.
@@ -97,9 +93,9 @@ pub(in crate::shard) async fn start(core: &Core<Shard>, config: &Config) -> Resu
 
 /// Adds the pending shards to the node. Runs on the first shard while the node is quiesced.
 pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
-    let Some(newcomers) = core.with(|shard, _| shard.pending_shards.take()) else { return };
-    let slots = core.with(|shard, _| shard.env.slots.with_shard_count(newcomers.shards()));
-    let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = newcomers;
+    let Some(pending) = core.with(|shard, _| shard.pending_shards.take()) else { return };
+    let slots = core.with(|shard, _| shard.env.slots.with_shard_count(pending.shards()));
+    let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = pending;
     // The answer arrives after all orders that the control executor sent only to the old shards.
     ask_control(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
     // The new shards would miss the order to stop.
@@ -159,15 +155,11 @@ impl Shard {
             users: acl::Change { set: self.access.users.iter().cloned().collect(), removed: Vec::new() },
             role: self.env.role,
             primary: self.replication.primary.clone(),
-            logs_for_stream: self.data.logs_for_stream,
-            logs_for_export: self.data.logs_for_export,
-            aborted_snapshot: self.data.snapshots.aborted,
+            data: self.data.settings(),
             is_shutting_down: self.pauses.is_held_for(Hold::Shutdown),
             topology: self.cluster.topology().clone(),
-            importing: self.data.importing.slots.clone(),
             hot_keys: self.metrics.hot_keys().map(|hot_keys| hot_keys.for_another_shard(random_u64())),
             scripts_may_debug: self.scripts.may_debug,
-            active_expiry_disabled: self.data.upkeep.active_expiry_disabled,
         }
     }
 
@@ -176,11 +168,7 @@ impl Shard {
         self.set_config(state.config);
         self.change_users(io, &state.users, None);
         self.replication.primary = state.primary;
-        self.data.log_for_stream(state.logs_for_stream);
-        self.data.log_for_export(state.logs_for_export);
-        self.data.snapshots.aborted = state.aborted_snapshot;
-        self.data.importing.slots = state.importing;
-        self.data.upkeep.active_expiry_disabled = state.active_expiry_disabled;
+        self.data.apply_settings(state.data);
         self.scripts.may_debug = state.scripts_may_debug;
         self.metrics.set_hot_keys(state.hot_keys);
         self.take_topology(io, state.topology);

@@ -27,11 +27,13 @@ use crate::observe::info::BalanceInfo;
 use crate::observe::stats::Counters;
 use crate::runtime::Core;
 use crate::session::client::{Connection, PauseReason};
+use crate::session::table::ClientTable;
+use crate::shard::data::Data;
 use crate::shard::limits::CLIENTS_WEIGHED_PER_ROUND;
 use crate::shard::mesh::tasks::{ask, on_all};
 use crate::shard::role::Role;
 use crate::shard::server::reconfigure;
-use crate::shard::{Shard, ShardIo, Shared};
+use crate::shard::{Env, Shard, ShardIo, Shared};
 use crate::slots::{SLOTS, SlotMap};
 
 const ROUND: Duration = Duration::from_millis(100);
@@ -77,25 +79,18 @@ struct Reading {
     counters: Counters,
 }
 
-impl Shard {
-    /// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
-    /// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
-    fn is_load_representative(&self) -> bool {
-        let awaits_data = self.env.role == (Role::Replica { link_up: false }) && self.key_count() == 0;
-        !self.data.snapshots.is_running() && !awaits_data
-    }
-
+impl Balancing {
     /// Returns this shard's load since the last call.
-    fn measure_load(&mut self, io: &ShardIo) -> LoadMetrics {
-        let schedstat = self.balancing.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
+    fn measure_load(&mut self, env: &Env, clients: &ClientTable, counters: &Counters, io: &ShardIo) -> LoadMetrics {
+        let schedstat = self.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
         let now = Reading {
-            uptime: self.env.shared.started.elapsed(),
+            uptime: env.shared.started.elapsed(),
             ran: sys::thread_cpu_time().unwrap_or_default(),
             waited: schedstat.as_ref().and_then(time_in_run_queue).unwrap_or_default(),
             parks: io.counters.parks,
-            counters: self.metrics.stats.counters.clone(),
+            counters: counters.clone(),
         };
-        let (last, now) = (std::mem::replace(&mut self.balancing.last, now), &self.balancing.last);
+        let (last, now) = (std::mem::replace(&mut self.last, now), &self.last);
         let elapsed = (now.uptime - last.uptime).max(Duration::from_micros(1));
         // CONFIG RESETSTAT resets the counters.
         let per_second = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now) as f64 / elapsed.as_secs_f64();
@@ -103,7 +98,7 @@ impl Shard {
         let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);
         let parks = per_second(now.parks, last.parks);
         let missing = if busy > WARM { 1.0 - busy - parks * LONGEST_SLEEP } else { 0.0 };
-        let (clients, queued) = if busy > IDLE_CPU_SHARE { self.count_clients(elapsed) } else { (0.0, 0.0) };
+        let (clients, queued) = if busy > IDLE_CPU_SHARE { count_clients(env, clients, elapsed) } else { (0.0, 0.0) };
         LoadMetrics {
             busy,
             waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed).max(missing),
@@ -118,25 +113,32 @@ impl Shard {
             queued,
         }
     }
+}
 
-    /// Returns the number of clients active during `within`, and the number waiting for a shard. Both are extrapolated
-    /// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
-    fn count_clients(&self, within: Duration) -> (f64, f64) {
-        let stride = 1 + self.env.shared.of(self.env.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
-        let since_ms = self.env.now_ms.saturating_sub(within.as_millis() as u64);
-        let (mut in_use, mut queued) = (0, 0);
-        for Connection { client, .. } in self.clients.sample(stride) {
-            let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]
-                .into_iter()
-                .any(|reason| client.paused_by.has(reason));
-            if (waits || !client.output.replies.is_empty()) && !client.paused_by.has(PauseReason::OUTPUT) {
-                queued += stride;
-            } else if client.traffic.active_ms >= since_ms {
-                in_use += stride;
-            }
+/// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
+/// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
+fn is_load_representative(env: &Env, data: &Data) -> bool {
+    let awaits_data = env.role == (Role::Replica { link_up: false }) && data.key_count() == 0;
+    !data.snapshots().is_running() && !awaits_data
+}
+
+/// Returns the number of clients active during `within`, and the number waiting for a shard. Both are extrapolated
+/// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
+fn count_clients(env: &Env, clients: &ClientTable, within: Duration) -> (f64, f64) {
+    let stride = 1 + env.shared.of(env.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
+    let since_ms = env.now_ms.saturating_sub(within.as_millis() as u64);
+    let (mut in_use, mut queued) = (0, 0);
+    for Connection { client, .. } in clients.sample(stride) {
+        let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]
+            .into_iter()
+            .any(|reason| client.paused_by.has(reason));
+        if (waits || !client.output.replies.is_empty()) && !client.paused_by.has(PauseReason::OUTPUT) {
+            queued += stride;
+        } else if client.traffic.active_ms >= since_ms {
+            in_use += stride;
         }
-        ((in_use + queued) as f64, queued as f64)
     }
+    ((in_use + queued) as f64, queued as f64)
 }
 
 fn time_in_run_queue(schedstat: &File) -> Option<Duration> {
@@ -230,7 +232,7 @@ impl Driver {
                 }
                 let Some((sample, busy)) = self.sample(measured).await else { return };
                 let slots = self.core.with(|shard, _| shard.env.slots.clone());
-                if self.core.with(|shard, _| shard.is_load_representative())
+                if self.core.with(|shard, _| is_load_representative(&shard.env, &shard.data))
                     && let Some(decision) = self.balancer.decide(&sample, &slots, allowed)
                 {
                     self.try_decision(decision).await;
@@ -285,8 +287,12 @@ impl Driver {
     /// Measures the active shards, and also returns each one's CPU share. If `since` is `None`, only starts a new
     /// interval.
     async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
-        let measure =
-            |id| ask(&self.core, id, |shard, io| (shard.measure_load(io), shard.take_heat(), shard.transfers()));
+        let measure = |id| {
+            ask(&self.core, id, |shard, io| {
+                let load = shard.balancing.measure_load(&shard.env, &shard.clients, &shard.metrics.stats.counters, io);
+                (load, shard.take_heat(), shard.data.transfers())
+            })
+        };
         let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
         let now = *self.measured.insert(Instant::now());
         let (mut sample, mut busy) = (Sample { active: answers.len(), ..Sample::default() }, Vec::new());
@@ -321,7 +327,7 @@ impl Driver {
     /// Attempts the balancer's decision and reports the result back to it.
     async fn try_decision(&mut self, mut decision: Decision) {
         let is_outdated = self.update_large_slots().await;
-        let needed = self.balancer.large_slots().iter().map(|(_, core)| core + 1).max().unwrap_or(0);
+        let needed = self.balancer.large_slots().iter().map(|(_, shard)| shard + 1).max().unwrap_or(0);
         if decision.active < needed && needed >= self.shared.active_shards() {
             self.record(decision, &Err(LARGE_SLOT));
             return self.balancer.refused();
@@ -400,14 +406,16 @@ impl Driver {
 
     /// Lets the shards from index `first` upward hand off connections. An avoided shard counts as saturated.
     async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
-        if let Some(busy) = self.avoid_disturbed_shard().and_then(|core| busy.get_mut(core)) {
+        if let Some(busy) = self.avoid_disturbed_shard().and_then(|shard| busy.get_mut(shard)) {
             *busy = 1.0;
         }
         let busy: Arc<[f64]> = busy.into();
         let has_clients = |id: &usize| self.shared.of(*id).clients.load(Ordering::Relaxed) > 0;
         let request = |id| {
             let busy = busy.clone();
-            ask(&self.core, id, move |shard, io| shard.balance_connections(io, &busy))
+            ask(&self.core, id, move |shard, io| {
+                shard.moves.balance(&shard.env, &mut shard.clients, &mut shard.fairness, io, &busy)
+            })
         };
         for answer_pending in (first..self.shards()).filter(has_clients).map(request).collect::<Vec<_>>() {
             answer_pending.await;
@@ -421,6 +429,7 @@ impl Driver {
         let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_shard()));
         let slots = SlotMap::even_over(1 + any_shard(), self.shards()).with_pins(pins);
         self.apply_decision(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
-        on_all(&self.core, |shard, io| shard.shuffle_connections(io)).await;
+        on_all(&self.core, |shard, io| shard.moves.shuffle(&shard.env, &mut shard.clients, &mut shard.fairness, io))
+            .await;
     }
 }

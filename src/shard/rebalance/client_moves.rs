@@ -19,11 +19,13 @@ use crate::base::random::random_u64;
 use crate::runtime::{Core, Detached, ExecutorId, SocketId};
 use crate::session::client::{Client, Connection, HeldBackOn, Identity, Input, PauseReason, Traffic};
 use crate::session::placement::{self, Candidate, Placement, ShardLoad};
+use crate::session::table::ClientTable;
 use crate::session::{Routing, Session};
 use crate::shard::limits::{
     CLIENTS_WEIGHED_PER_ROUND, MOVE_COOLDOWN_MS, MOVE_STALL_TIMEOUT, MOVE_TIMEOUT, TRANSIT_POLL,
 };
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::pipeline::fairness::Fairness;
+use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::SlotMap;
 
 /// Upper estimate of the per-request overhead, mostly in the kernel. Loads are scaled down to the shard's measured
@@ -45,6 +47,95 @@ impl Moves {
     pub fn has_pending(&self) -> bool {
         !self.departures.is_empty()
     }
+
+    /// Runs one round of connection placement. `busy` holds the load of each active shard.
+    pub fn balance(
+        &mut self,
+        env: &Env,
+        clients: &mut ClientTable,
+        fairness: &mut Fairness,
+        io: &mut ShardIo,
+        busy: &[f64],
+    ) {
+        if self.slots.as_ref() != Some(&env.slots) {
+            (self.slots, self.slots_since_ms) = (Some(env.slots.clone()), env.now_ms);
+        }
+        if env.id == 0 && busy.len() == 1 {
+            return;
+        }
+        let counts = (0..busy.len()).map(|shard| env.shared.of(shard).clients.load(Ordering::Relaxed));
+        let shard_states: Vec<_> =
+            busy.iter().zip(counts).map(|(&busy, connections)| ShardLoad { busy, connections }).collect();
+        let candidates = self.weigh_clients(env, clients, io, shard_states.get(env.id));
+        for (socket, to) in placement::plan(env.id, &shard_states, candidates) {
+            self.begin(env, clients, fairness, io, socket, to);
+        }
+    }
+
+    /// Sends every movable client to another active shard, chosen at random. For tests.
+    pub fn shuffle(&mut self, env: &Env, clients: &mut ClientTable, fairness: &mut Fairness, io: &mut ShardIo) {
+        let others: Vec<_> = (0..env.shared.active_shards()).filter(|shard| *shard != env.id).collect();
+        if others.is_empty() {
+            return;
+        }
+        let movable = clients.iter().filter(|connection| may_begin(io, connection, env.now_ms));
+        for socket in movable.map(|connection| connection.client.socket).collect::<Vec<_>>() {
+            self.begin(env, clients, fairness, io, socket, others[random_u64() as usize % others.len()]);
+        }
+    }
+
+    /// Estimates the load of the next [`CLIENTS_WEIGHED_PER_ROUND`] clients, and returns those that can move.
+    fn weigh_clients(
+        &self,
+        env: &Env,
+        clients: &mut ClientTable,
+        io: &mut ShardIo,
+        own: Option<&ShardLoad>,
+    ) -> Vec<Candidate<SocketId>> {
+        let now_ms = env.now_ms;
+        let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
+        for connection in clients.next_to_weigh(CLIENTS_WEIGHED_PER_ROUND) {
+            let client = &mut connection.client;
+            if client.placement.weighed_ms < self.slots_since_ms {
+                client.placement.affinity.take();
+            }
+            let candidate = Candidate {
+                id: client.socket,
+                load: take_load(client, now_ms),
+                home: client.placement.affinity.get().home(),
+                is_settled: now_ms.abs_diff(client.placement.moved_ms) >= MOVE_COOLDOWN_MS,
+            };
+            weighed += 1;
+            total += candidate.load;
+            if may_begin(io, connection, now_ms) {
+                candidates.push(candidate);
+            }
+        }
+        let measured = own.map_or(total, |own| own.busy * weighed as f64 / own.connections.max(weighed).max(1) as f64);
+        if total > measured {
+            candidates.iter_mut().for_each(|candidate| candidate.load *= measured / total);
+        }
+        candidates
+    }
+
+    fn begin(
+        &mut self,
+        env: &Env,
+        clients: &mut ClientTable,
+        fairness: &mut Fairness,
+        io: &mut ShardIo,
+        socket: SocketId,
+        to: ExecutorId,
+    ) {
+        let Some(Connection { client, .. }) = clients.get_mut(socket) else { return };
+        client.paused_by.add(PauseReason::MOVING);
+        fairness.dequeue(client);
+        client.placement.moved_ms = env.now_ms;
+        self.departures.push(Departure { socket, to, began: Instant::now(), stalled_since: None });
+        io.stop_receiving(socket);
+        io.await_sent(socket);
+        io.tick_again();
+    }
 }
 
 struct Departure {
@@ -60,7 +151,7 @@ pub struct MovedClient {
     connection: Detached,
     input: Input,
     id: u64,
-    about: Identity,
+    identity: Identity,
     session: Session<String>,
     traffic: Traffic,
     routing: Routing,
@@ -112,74 +203,6 @@ pub async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
 }
 
 impl Shard {
-    /// Runs one round of connection placement. `busy` holds the load of each active shard.
-    pub fn balance_connections(&mut self, io: &mut ShardIo, busy: &[f64]) {
-        if self.moves.slots.as_ref() != Some(&self.env.slots) {
-            (self.moves.slots, self.moves.slots_since_ms) = (Some(self.env.slots.clone()), self.env.now_ms);
-        }
-        if self.env.id == 0 && busy.len() == 1 {
-            return;
-        }
-        let counts = (0..busy.len()).map(|shard| self.env.shared.of(shard).clients.load(Ordering::Relaxed));
-        let shard_states: Vec<_> =
-            busy.iter().zip(counts).map(|(&busy, connections)| ShardLoad { busy, connections }).collect();
-        let candidates = self.weigh_clients(io, shard_states.get(self.env.id));
-        for (socket, to) in placement::plan(self.env.id, &shard_states, candidates) {
-            self.begin_move(io, socket, to);
-        }
-    }
-
-    /// Sends every movable client to another active shard, chosen at random. For tests.
-    pub fn shuffle_connections(&mut self, io: &mut ShardIo) {
-        let others: Vec<_> = (0..self.env.shared.active_shards()).filter(|core| *core != self.env.id).collect();
-        if others.is_empty() {
-            return;
-        }
-        let movable = self.clients.iter().filter(|connection| may_begin(io, connection, self.env.now_ms));
-        for socket in movable.map(|connection| connection.client.socket).collect::<Vec<_>>() {
-            self.begin_move(io, socket, others[random_u64() as usize % others.len()]);
-        }
-    }
-
-    /// Estimates the load of the next [`CLIENTS_WEIGHED_PER_ROUND`] clients, and returns those that can move.
-    fn weigh_clients(&mut self, io: &mut ShardIo, own: Option<&ShardLoad>) -> Vec<Candidate<SocketId>> {
-        let now_ms = self.env.now_ms;
-        let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
-        for connection in self.clients.next_to_weigh(CLIENTS_WEIGHED_PER_ROUND) {
-            let client = &mut connection.client;
-            if client.placement.weighed_ms < self.moves.slots_since_ms {
-                client.placement.affinity.take();
-            }
-            let candidate = Candidate {
-                id: client.socket,
-                load: take_load(client, now_ms),
-                home: client.placement.affinity.get().home(),
-                is_settled: now_ms.abs_diff(client.placement.moved_ms) >= MOVE_COOLDOWN_MS,
-            };
-            weighed += 1;
-            total += candidate.load;
-            if may_begin(io, connection, now_ms) {
-                candidates.push(candidate);
-            }
-        }
-        let measured = own.map_or(total, |own| own.busy * weighed as f64 / own.connections.max(weighed).max(1) as f64);
-        if total > measured {
-            candidates.iter_mut().for_each(|candidate| candidate.load *= measured / total);
-        }
-        candidates
-    }
-
-    fn begin_move(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId) {
-        let Some(Connection { client, .. }) = self.clients.get_mut(socket) else { return };
-        client.paused_by.add(PauseReason::MOVING);
-        self.fairness.dequeue(client);
-        client.placement.moved_ms = self.env.now_ms;
-        self.moves.departures.push(Departure { socket, to, began: Instant::now(), stalled_since: None });
-        io.stop_receiving(socket);
-        io.await_sent(socket);
-        io.tick_again();
-    }
-
     /// Completes or cancels pending moves. Runs last in a tick, so that a client's messages are posted before the
     /// client itself.
     #[cold]
@@ -218,7 +241,7 @@ impl Shard {
         // Every field is named, so that adding one causes a compile error here.
         let Client {
             id,
-            identity: about,
+            identity,
             session,
             traffic,
             routing,
@@ -240,7 +263,7 @@ impl Shard {
             connection: detached,
             input: connection.input,
             id,
-            about,
+            identity,
             session: session.detach(),
             traffic,
             routing,
@@ -254,14 +277,14 @@ impl Shard {
     }
 
     pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
-        let MovedClient { id, about, traffic, routing, placement, wrote, .. } = moved;
+        let MovedClient { id, identity, traffic, routing, placement, wrote, .. } = moved;
         // If the client's user was deleted, close the connection.
         let Some(session) = moved.session.attach(&self.access.users) else {
             return self.env.shared.remove_client(self.env.id);
         };
         let socket = io.attach(moved.connection);
-        let fresh = Client::new(id, socket, about.ends.clone(), None, session, self.env.now_ms);
-        let mut client = Client { identity: about, traffic, routing, placement, wrote, ..fresh };
+        let fresh = Client::new(id, socket, identity.ends.clone(), None, session, self.env.now_ms);
+        let mut client = Client { identity, traffic, routing, placement, wrote, ..fresh };
         client.output.reply_needs_fsync = moved.reply_needs_fsync;
         self.clients.insert(Box::new(Connection { input: moved.input, client }));
         self.metrics.stats.counters.connections_moved_in += 1;

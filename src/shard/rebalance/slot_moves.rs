@@ -13,7 +13,7 @@
 //! - While a long script runs, a move is refused without holding back any command.
 //!
 //! Only one move runs at a time, and a second request is refused. Adding shards quiesces the node in the same way
-//! ([`growth`]).
+//! ([`add_shards`](super::add_shards)).
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -25,14 +25,13 @@ use tracing::info;
 use super::add_shards;
 use crate::base::sys::SmallPagesGuard;
 use crate::commands::{Error, Outcome};
-use crate::keyspace::MovedKeys;
 use crate::runtime::{Core, ExecutorId};
 use crate::session::batch::Batch;
 use crate::shard::barrier::lock_all;
 use crate::shard::control::Control;
-use crate::shard::data::own_expiries::MovedExpiries;
+use crate::shard::data::{Data, MovedData};
 use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
-use crate::shard::{Notice, Shard, ShardIo};
+use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
 use crate::tracking;
 use crate::transaction::checkout::for_each_claim;
@@ -181,7 +180,7 @@ async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Out
 /// Returns the slots above [`LARGE_SLOT_TRANSFERS`], each with its shard.
 pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
     let look = |shard: &mut Shard, _: &mut ShardIo| -> Vec<_> {
-        shard.data.keyspace.large_slots(LARGE_SLOT_TRANSFERS).into_iter().map(|slot| (slot, shard.env.id)).collect()
+        shard.data.keyspace().large_slots(LARGE_SLOT_TRANSFERS).into_iter().map(|slot| (slot, shard.env.id)).collect()
     };
     on_all(core, look).await.concat()
 }
@@ -193,7 +192,11 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
         return None;
     }
     let map = target.clone();
-    let slots = on_all(core, move |shard, _| shard.longest_step(&map)).await.into_iter().min().unwrap_or(1);
+    let slots = on_all(core, move |shard, _| longest_step(&shard.env, &shard.data, shard.caching.table.keys(), &map))
+        .await
+        .into_iter()
+        .min()
+        .unwrap_or(1);
     Some(now.towards(target, slots))
 }
 
@@ -207,7 +210,7 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(),
     // Check for long-lasting obstacles first, without stalling any client.
     let early = find_obstacle(core, &step, None).await.filter(|found| *found > Obstacle::Commands);
     let lock = match early {
-        Some(hindrance) => Err(hindrance.error()),
+        Some(obstacle) => Err(obstacle.error()),
         None => quiesce(core, &step, need).await,
     };
     if let Ok(lock) = lock {
@@ -234,23 +237,23 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usiz
     loop {
         checks += 1;
         // Check without locks first: a command that queued for them would be more work in flight.
-        let mut hindrance = find_obstacle(core, step, None).await;
-        if hindrance.is_none() {
+        let mut obstacle = find_obstacle(core, step, None).await;
+        if obstacle.is_none() {
             let lock = lock_all(core).await.ok_or(SHUTTING_DOWN)?;
             on_all(core, |shard, _| shard.enter_phase(Phase::Moving)).await;
             let own = core.with(|shard, _| shard.env.id);
-            hindrance = find_obstacle(core, step, Some(own)).await;
-            if hindrance.is_none() {
+            obstacle = find_obstacle(core, step, Some(own)).await;
+            if obstacle.is_none() {
                 return Ok(lock);
             }
             on_all(core, |shard, io| shard.send_postponed_notices(io, Phase::Draining)).await;
             core.with(|shard, io| shard.end_transaction(io, lock));
         }
-        match hindrance {
-            Some(hindrance)
-                if hindrance > Obstacle::Commands || checks >= MIN_DRAIN_CHECKS && Instant::now() >= until =>
+        match obstacle {
+            Some(obstacle)
+                if obstacle > Obstacle::Commands || checks >= MIN_DRAIN_CHECKS && Instant::now() >= until =>
             {
-                return Err(hindrance.error());
+                return Err(obstacle.error());
             }
             Some(_) | None => core.tasks.sleep(DRAIN_POLL).await,
         }
@@ -276,13 +279,13 @@ async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<Execu
 /// Makes every shard hand over the slots it loses and adopt the new map. The node must be quiesced.
 async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
     let map = next.clone();
-    on_all(core, move |shard, _| shard.widen_slots(&map)).await;
-    let cores = next.shard_count();
+    on_all(core, move |shard, _| shard.data.add_slots(&map.slots_of(shard.env.id))).await;
+    let shards = next.shard_count();
     let hand_over = |shard: usize| {
         let map = next.clone();
         ask_task(core, shard, move |core| async move { hand_over(&core, &map).await })
     };
-    let answers: Vec<_> = (0..cores).map(hand_over).collect();
+    let answers: Vec<_> = (0..shards).map(hand_over).collect();
     for answer in answers {
         answer.await;
     }
@@ -300,50 +303,13 @@ async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
 
 /// The keys of some slots, with the state attached to them.
 struct SlotData {
-    keys: MovedKeys,
+    keys: MovedData,
     queues: Vec<MovedQueue>,
     versions: MovedVersions,
     readers: Vec<(u16, tracking::Part)>,
-    expiries: MovedExpiries,
 }
 
 impl Shard {
-    /// Returns the number of slots on each shard.
-    pub fn slot_counts(&self) -> Vec<usize> {
-        (0..self.env.slots.shard_count()).map(|core| self.env.slots.slots_of(core).len()).collect()
-    }
-
-    /// Returns the transfers needed to move all of this shard's slots. Each of a replica's own expiries counts as one.
-    pub(in crate::shard) fn transfers(&self) -> usize {
-        self.data.keyspace.transfers() + self.data.own_expiries.len()
-    }
-
-    /// Returns by how many slots the boundaries can move towards `target` while this shard stays within
-    /// [`TRANSFERS_PER_STEP`]; at least 1.
-    fn longest_step(&self, target: &SlotMap) -> u16 {
-        let of_handover = |SlotHandover { slots, .. }: &SlotHandover| {
-            let expiries = self.data.own_expiries.in_slots(slots).take(TRANSFERS_PER_STEP + 1).count();
-            let tracked = self.caching.table.keys().min(slots.len());
-            self.data.keyspace.transfers_of(slots, TRANSFERS_PER_STEP) + expiries + tracked
-        };
-        let of_step = |slots: u16| -> usize {
-            self.env.slots.handovers(self.env.id, &self.env.slots.towards(target, slots)).iter().map(of_handover).sum()
-        };
-        // Counting costs a fifth as much as moving, so start with a step that fits if keys are spread evenly.
-        let even = TRANSFERS_PER_STEP * 3 / 4 * self.data.keyspace.slots().len() / self.transfers().max(1);
-        let mut slots = even.clamp(1, SLOTS.into()) as u16;
-        let mut transfers = of_step(slots);
-        while transfers <= TRANSFERS_PER_STEP / 2 && slots < SLOTS {
-            slots *= 2;
-            transfers = of_step(slots);
-        }
-        while transfers > TRANSFERS_PER_STEP && slots > 1 {
-            slots /= 2;
-            transfers = of_step(slots);
-        }
-        slots
-    }
-
     fn enter_phase(&mut self, phase: Phase) {
         self.slot_moves.phase = phase;
         self.set_gates();
@@ -372,12 +338,12 @@ impl Shard {
         if self.data.is_loading() {
             return Some(Obstacle::Loading);
         }
-        if self.data.snapshots.is_running() {
+        if self.data.snapshots().is_running() {
             return Some(Obstacle::Snapshot);
         }
         let (kept_commands_stay, calls) = match step {
             Step::Move(next) => {
-                (self.batches.kept().all(|batch| self.keys_stay(batch, next)), self.slot_moves.routed_calls)
+                (self.batches.kept().all(|batch| keys_stay(&self.env, batch, next)), self.slot_moves.routed_calls)
             }
             // Any call may be halfway through a broadcast to all shards.
             Step::AddShards => (true, self.slot_moves.calls),
@@ -391,52 +357,27 @@ impl Shard {
             && self.batches.is_idle()
             && self.scripts.is_idle()
             && !self.cluster.removal.is_running()
-            && self.data.own_expiries.are_all_sent()
+            && self.data.own_expiries().are_all_sent()
             && calls == 0;
         (!is_idle).then_some(Obstacle::Commands)
-    }
-
-    /// Returns whether all keys of a batch stay on their shard under the new map.
-    fn keys_stay(&self, batch: &Batch, next: &SlotMap) -> bool {
-        let mut stays = true;
-        for request in &batch.requests {
-            for_each_claim(self.env.commands.get(request.command), &batch.args(request), 0, |_, key, _| {
-                stays &= self.env.slots.shard_of_key(key) == next.shard_of_key(key);
-            });
-        }
-        stays
-    }
-
-    /// Extends this shard's keyspace to both its old and its new slots, so that it can receive keys.
-    fn widen_slots(&mut self, map: &SlotMap) {
-        self.data.keyspace.set_slots(self.data.keyspace.slots().union(&map.slots_of(self.env.id)));
     }
 
     /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
     fn adopt_slot_map(&mut self, map: &SlotMap) {
         let slots = map.slots_of(self.env.id);
         self.metrics.stats.counters.slot_moves += u64::from(slots != self.env.slots.slots_of(self.env.id));
-        self.data.keyspace.set_slots(slots);
+        self.data.keyspace_mut().set_slots(slots);
         self.env.slots = map.copy();
     }
 
     fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
         let (queues, versions) = self.transactions.take_slots(slots);
-        SlotData {
-            keys: self.data.keyspace.take_slots(slots),
-            queues,
-            versions,
-            readers: self.caching.table.take_slots(slots),
-            expiries: self.data.own_expiries.take_slots(slots),
-        }
+        SlotData { keys: self.data.take_slots(slots), queues, versions, readers: self.caching.table.take_slots(slots) }
     }
 
     fn insert_slot_data(&mut self, slot_data: SlotData) {
-        let SlotData { keys, queues, versions, readers, expiries } = slot_data;
-        let before = self.key_count();
-        self.data.keyspace.attach_slots(keys);
-        self.metrics.stats.counters.keys_moved_in += (self.key_count() - before) as u64;
-        self.data.own_expiries.insert_moved(expiries);
+        let SlotData { keys, queues, versions, readers } = slot_data;
+        self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
         self.caching.table.insert_slots(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.insert_moved(queues, versions);
@@ -444,4 +385,39 @@ impl Shard {
         names.into_iter().for_each(|name| self.rounds().key_changed(name.db, name.key_hash()));
         self.set_gates();
     }
+}
+
+/// Returns by how many slots the boundaries can move towards `target` while this shard stays within
+/// [`TRANSFERS_PER_STEP`]; at least 1.
+fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: &SlotMap) -> u16 {
+    let of_handover = |SlotHandover { slots, .. }: &SlotHandover| {
+        data.transfers_of(slots, TRANSFERS_PER_STEP) + tracked_keys.min(slots.len())
+    };
+    let of_step = |slots: u16| -> usize {
+        env.slots.handovers(env.id, &env.slots.towards(target, slots)).iter().map(of_handover).sum()
+    };
+    // Counting costs a fifth as much as moving, so start with a step that fits if keys are spread evenly.
+    let even = TRANSFERS_PER_STEP * 3 / 4 * data.keyspace().slots().len() / data.transfers().max(1);
+    let mut slots = even.clamp(1, SLOTS.into()) as u16;
+    let mut transfers = of_step(slots);
+    while transfers <= TRANSFERS_PER_STEP / 2 && slots < SLOTS {
+        slots *= 2;
+        transfers = of_step(slots);
+    }
+    while transfers > TRANSFERS_PER_STEP && slots > 1 {
+        slots /= 2;
+        transfers = of_step(slots);
+    }
+    slots
+}
+
+/// Returns whether all keys of a batch stay on their shard under the new map.
+fn keys_stay(env: &Env, batch: &Batch, next: &SlotMap) -> bool {
+    let mut stays = true;
+    for request in &batch.requests {
+        for_each_claim(env.commands.get(request.command), &batch.args(request), 0, |_, key, _| {
+            stays &= env.slots.shard_of_key(key) == next.shard_of_key(key);
+        });
+    }
+    stays
 }

@@ -9,10 +9,10 @@ use crate::runtime::SocketId;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::control::Control;
-use crate::shard::{Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
-pub(super) struct Applier {
+pub struct Applier {
     /// Its reserved socket id, allocated on first use.
     socket: Option<SocketId>,
     /// Whether it has commands that it has not finished.
@@ -22,6 +22,29 @@ pub(super) struct Applier {
 impl super::Replication {
     pub fn is_applier(&self, socket: SocketId) -> bool {
         self.applier.socket == Some(socket)
+    }
+}
+
+impl Applier {
+    /// Reports the virtual client's errors, and its completion, to the control executor.
+    pub fn report_progress(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) {
+        let Connection { input, client } = connection;
+        for error in errors(&client.output.ready) {
+            // Cross-shard commands finish one per tick. All errors of a block are reported under its last command.
+            let command =
+                client.traffic.last_command.map_or_else(String::new, |id| env.commands.full_name(id).to_owned());
+            let error = error.to_vec();
+            send_to_control(io, Control::ApplyFailed { command, error });
+        }
+        client.output.ready.clear();
+        // This runs again when the client finishes, because its last wait ends by resuming it.
+        let idle = !client.paused_by.any()
+            && client.output.replies.is_empty()
+            && input.bytes.is_empty()
+            && input.parser.is_idle();
+        if idle && std::mem::take(&mut self.is_busy) {
+            send_to_control(io, Control::Applied);
+        }
     }
 }
 
@@ -49,27 +72,6 @@ impl Shard {
     pub fn forget_applier(&mut self, io: &mut ShardIo) {
         if let Some(socket) = self.replication.applier.socket {
             self.remove_connection(io, socket);
-        }
-    }
-
-    /// Reports the virtual client's errors, and its completion, to the control executor.
-    pub(in crate::shard) fn report_apply_progress(&mut self, io: &mut ShardIo, connection: &mut Connection) {
-        let Connection { input, client } = connection;
-        for error in errors(&client.output.ready) {
-            // Cross-shard commands finish one per tick. All errors of a block are reported under its last command.
-            let command =
-                client.traffic.last_command.map_or_else(String::new, |id| self.env.commands.full_name(id).to_owned());
-            let error = error.to_vec();
-            send_to_control(io, Control::ApplyFailed { command, error });
-        }
-        client.output.ready.clear();
-        // This runs again when the client finishes, because its last wait ends by resuming it.
-        let idle = !client.paused_by.any()
-            && client.output.replies.is_empty()
-            && input.bytes.is_empty()
-            && input.parser.is_idle();
-        if idle && std::mem::take(&mut self.replication.applier.is_busy) {
-            send_to_control(io, Control::Applied);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::shard::limits::BUSY_RETRY;
 use crate::shard::mesh::tasks::on_all;
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
-use crate::shard::{Hold, Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Hold, Shard, ShardIo, send_to_control};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 
@@ -59,29 +59,27 @@ pub enum BarrierWork {
     },
 }
 
-impl Shard {
-    /// Runs `work` on every shard at one logical moment: no write is half done, and each log batch is entirely before
-    /// or after it.
-    pub fn pass_barrier(&mut self, work: BarrierWork) {
-        let Some((core, tasks)) = self.env.executor() else {
-            return; // the executor is stopping
+/// Runs `work` on every shard at one logical moment: no write is half done, and each log batch is entirely before
+/// or after it.
+pub(super) fn pass(env: &Env, work: BarrierWork) {
+    let Some((core, tasks)) = env.executor() else {
+        return; // the executor is stopping
+    };
+    tasks.spawn(async move {
+        // An endless script must not prevent shutdown. None of its writes is in the log.
+        let locked = match work {
+            BarrierWork::HoldWrites { why: Hold::Shutdown, .. } => lock_all_unless_busy(&core).await,
+            _ => lock_all(&core).await.map(Ok),
         };
-        tasks.spawn(async move {
-            // An endless script must not prevent shutdown. None of its writes is in the log.
-            let locked = match work {
-                BarrierWork::HoldWrites { why: Hold::Shutdown, .. } => lock_all_unless_busy(&core).await,
-                _ => lock_all(&core).await.map(Ok),
-            };
-            let Some(lock) = locked else { return };
-            let number = run_at_barrier(&core, move |shard, io| shard.at_barrier(io, &work)).await;
-            core.with(|shard, io| {
-                send_to_control(io, Control::BarrierPassed { number });
-                if let Ok(lock) = lock {
-                    shard.end_transaction(io, lock);
-                }
-            });
+        let Some(lock) = locked else { return };
+        let number = run_at_barrier(&core, move |shard, io| shard.at_barrier(io, &work)).await;
+        core.with(|shard, io| {
+            send_to_control(io, Control::BarrierPassed { number });
+            if let Ok(lock) = lock {
+                shard.end_transaction(io, lock);
+            }
         });
-    }
+    });
 }
 
 /// Locks all keys on all shards. Returns the transaction that the caller must end.
@@ -109,11 +107,11 @@ pub async fn run_at_barrier(
     let work = Arc::new(work);
     on_all(core, move |shard, io| {
         shard.close_log(io);
-        shard.data.log.hold();
+        shard.data.log_mut().hold();
         work(shard, io);
     })
     .await;
     let number = core.with(|shard, _| shard.env.shared.sequencer.next());
-    on_all(core, |shard, _| shard.data.log.release()).await;
+    on_all(core, |shard, _| shard.data.log_mut().release()).await;
     number
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use crate::runtime::{self, REPLICATION, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::control::Control;
-use crate::shard::{Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
 pub struct LateReads {
@@ -30,57 +30,60 @@ pub struct LateReads {
     later: Vec<SocketId>,
 }
 
-impl Shard {
+impl LateReads {
     /// Suspends the check while waiting clients resume at the start of a tick: a busy stream always has more input, so
     /// they must not check again. Returns whether new reads in this tick must check.
-    pub(in crate::shard) fn suspend_stream_check(&mut self, io: &ShardIo) -> bool {
-        let is_replica = self.env.role.is_replica();
-        let reads = &mut self.replication.late_reads;
-        (reads.due, reads.asked_now) = (false, false);
-        let slept = std::mem::replace(&mut reads.sleeps, io.counters.parks) != io.counters.parks;
-        let is_busy = reads.reads_this_tick > 1 && !slept;
-        is_replica && (!is_busy || !reads.waiting.is_empty())
+    pub fn suspend_check(&mut self, env: &Env, io: &ShardIo) -> bool {
+        let is_replica = env.role.is_replica();
+        (self.due, self.asked_now) = (false, false);
+        let slept = std::mem::replace(&mut self.sleeps, io.counters.parks) != io.counters.parks;
+        let is_busy = self.reads_this_tick > 1 && !slept;
+        is_replica && (!is_busy || !self.waiting.is_empty())
     }
 
     /// Sets whether the new reads of this tick must check the stream.
-    pub(in crate::shard) fn set_stream_check(&mut self, due: bool) {
-        (self.replication.late_reads.due, self.replication.late_reads.reads_this_tick) = (due, 0);
+    pub fn set_check(&mut self, due: bool) {
+        (self.due, self.reads_this_tick) = (due, 0);
     }
 
     /// Parks the client and returns true if its read must wait for stream input that has already arrived.
-    pub(in crate::shard) fn waits_for_stream(&mut self, io: &mut ShardIo, client: &mut Client) -> bool {
-        self.replication.late_reads.reads_this_tick += 1;
-        if !self.replication.late_reads.due || client.session.modes.from_primary {
+    pub fn waits_for_stream(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+        self.reads_this_tick += 1;
+        if !self.due || client.session.modes.from_primary {
             return false;
         }
-        if self.replication.late_reads.waiting.is_empty() {
-            let fd = self.env.shared.upstream_fd.load(Ordering::Relaxed);
+        if self.waiting.is_empty() {
+            let fd = env.shared.upstream_fd.load(Ordering::Relaxed);
             if fd < 0 || (runtime::unread_bytes(fd) == 0 && io.is_quiet(REPLICATION)) {
-                self.replication.late_reads.due = false;
+                self.due = false;
                 return false;
             }
-            self.ask_for_stream(io);
+            self.ask_for_stream(env, io);
         }
         client.paused_by.add(PauseReason::STREAM);
-        let reads = &mut self.replication.late_reads;
-        if reads.asked_now { &mut reads.waiting } else { &mut reads.later }.push(client.socket);
+        if self.asked_now { &mut self.waiting } else { &mut self.later }.push(client.socket);
         true
     }
 
-    fn ask_for_stream(&mut self, io: &mut ShardIo) {
-        self.replication.late_reads.asked_now = true;
-        send_to_control(io, Control::LateReads { shard: self.env.id });
+    fn ask_for_stream(&mut self, env: &Env, io: &mut ShardIo) {
+        self.asked_now = true;
+        send_to_control(io, Control::LateReads { shard: env.id });
     }
 
+    /// Returns the clients that the control executor's answer releases, and asks again for those that came later.
+    fn take_released(&mut self, env: &Env, io: &mut ShardIo) -> Vec<SocketId> {
+        let released = std::mem::replace(&mut self.waiting, std::mem::take(&mut self.later));
+        if !self.waiting.is_empty() {
+            self.ask_for_stream(env, io);
+        }
+        released
+    }
+}
+
+impl Shard {
     /// Resumes waiting reads, because the stream input that preceded the request has arrived here.
     pub fn release_late_reads(&mut self, io: &mut ShardIo) {
-        let reads = &mut self.replication.late_reads;
-        let later = std::mem::take(&mut reads.later);
-        let waited = std::mem::replace(&mut reads.waiting, later);
-        if !self.replication.late_reads.waiting.is_empty() {
-            self.ask_for_stream(io);
-        }
-        for socket in waited {
+        for socket in self.replication.late_reads.take_released(&self.env, io) {
             self.with_connection(socket, |shard, connection| {
                 shard.resume_client(&mut connection.client, PauseReason::STREAM)
             });

@@ -10,20 +10,26 @@ pub mod replay;
 pub mod role;
 pub mod role_change;
 
+use super::Env;
 use crate::config::PrimaryAddress;
 
 #[derive(Default)]
 pub struct Replication {
     /// The target of the last role change. The configuration is updated only afterwards.
     pub primary: Option<PrimaryAddress>,
-    applier: apply::Applier,
-    late_reads: late_reads::LateReads,
+    pub applier: apply::Applier,
+    pub late_reads: late_reads::LateReads,
     /// The error of the first unsupported call in the script being replayed. One script is replayed at a time.
     failed_script_call: Option<Vec<u8>>,
 }
 
-#[cfg(test)]
 impl Replication {
+    /// Returns the primary that the node follows, or will follow once its files are loaded.
+    pub fn primary<'a>(&'a self, env: &'a Env) -> Option<&'a PrimaryAddress> {
+        self.primary.as_ref().or(env.config.replicaof.as_ref()).filter(|_| env.role.is_replica())
+    }
+
+    #[cfg(test)]
     pub fn is_applying(&self) -> bool {
         self.applier.is_busy
     }

@@ -5,15 +5,17 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::{barrier, role_change};
 use crate::config::PrimaryAddress;
 use crate::pubsub::{Kind, SENTINEL_CHANNEL};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::cluster::BusMessages;
 use crate::shard::control::{Acknowledged, ClusterControl, Control};
+use crate::shard::data::Data;
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
 use crate::shard::transactions::blocking::note_wait;
-use crate::shard::{Hold, Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Hold, Shard, ShardIo, send_to_control};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
@@ -90,6 +92,18 @@ impl CutStats {
         }
     }
 
+    /// Adds one shard's data.
+    fn add(&self, env: &Env, data: &Data) {
+        let keyspace = data.keyspace();
+        for (db, (keys, expires)) in self.databases.iter().enumerate().filter(|(db, _)| !keyspace.is_empty(*db)) {
+            let stats = keyspace.db_stats(db, env.now_ms);
+            keys.fetch_add(stats.keys as u64, Ordering::Relaxed);
+            expires.fetch_add(stats.expires as u64, Ordering::Relaxed);
+        }
+        self.changes.fetch_add(data.changes(), Ordering::Relaxed);
+        self.libraries.get_or_init(|| env.shared.library_codes());
+    }
+
     /// Returns the number of keys, and of keys with an expiry, for each database.
     pub fn sizes(&self) -> Vec<(u64, u64)> {
         let read =
@@ -107,7 +121,11 @@ impl Shard {
             Order::Wake => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.release_late_reads(io),
-            Order::MoreIsOnDisk => self.release_saved(),
+            Order::MoreIsOnDisk => {
+                if self.data.unsaved_mut().release_saved(&self.env, &mut self.clients) {
+                    self.set_gates();
+                }
+            }
             Order::DiskTroubleChanged => self.set_gates(),
             Order::ObserveLatency { event, latency_ms } => {
                 self.metrics.latency.observe(event, crate::base::clock::unix_ms() / 1000, latency_ms)
@@ -116,8 +134,7 @@ impl Shard {
                 self.publish_now(io, Kind::Channel, channel.as_bytes(), message.as_bytes());
             }
             Order::FindUsedSlots => {
-                let used =
-                    self.data.keyspace.slots().iter().filter(|slot| self.data.keyspace.has_keys_in(*slot)).collect();
+                let used = self.data.used_slots();
                 send_to_control(io, Control::Cluster(ClusterControl::UsedSlots(used)));
             }
             Order::Migration(order) => self.on_migration_order(order),
@@ -129,34 +146,32 @@ impl Shard {
             Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
             Order::WaitBegun { who, number } => note_wait(&mut self.clients, io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
-            Order::ChangeRole { target, reports } => self.begin_role_change(target, reports),
-            Order::PassBarrier(work) => self.pass_barrier(work),
-            Order::AbortSnapshot { id } => self.abort_snapshot(id),
-            Order::GrantSnapshot { id, bytes } => self.grant_snapshot(id, bytes),
+            Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
+            Order::PassBarrier(work) => barrier::pass(&self.env, work),
+            Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
+            Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),
             Order::LookForSentinels => {
                 let sentinels = self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
                 send_to_control(io, Control::SentinelsFound(sentinels > 0));
             }
             Order::CountKeys { id } => {
-                let keys = self.key_count();
-                let expired = self.data.keyspace.estimate_due(crate::base::clock::unix_ms());
+                let keys = self.data.key_count();
+                let expired = self.data.keyspace().estimate_due(crate::base::clock::unix_ms());
                 send_to_control(io, Control::KeysCounted { id, keys, expired });
             }
-            Order::Load { id, parcel } => self.on_parcel(io, id, &parcel),
+            Order::Load { id, parcel } => self.data.on_parcel(&self.env, &mut self.scripts, io, id, &parcel),
         }
     }
 
     /// Runs this shard's part of a barrier, while all shards are locked.
     pub(super) fn at_barrier(&mut self, io: &mut ShardIo, work: &BarrierWork) {
         match *work {
-            BarrierWork::BeginSnapshot { id, format, logs, stats: ref figures } => {
+            BarrierWork::BeginSnapshot { id, format, logs, ref stats } => {
                 if logs && !self.env.role.is_replica() {
                     self.data.log_for_stream(true);
                 }
-                self.count_keys(&figures.databases);
-                figures.changes.fetch_add(self.data.changes, Ordering::Relaxed);
-                figures.libraries.get_or_init(|| self.env.shared.library_codes());
-                self.begin_snapshot(id, format);
+                stats.add(&self.env, &self.data);
+                self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, format);
             }
             BarrierWork::LogForExport(on) => self.data.log_for_export(on && !self.env.role.is_replica()),
             BarrierWork::TurnLogOff => self.data.log_for_stream(false),
@@ -171,14 +186,6 @@ impl Shard {
                 self.set_link_up(false);
             }
             BarrierWork::Restored { logs } => self.begin_serving(io, logs),
-        }
-    }
-
-    fn count_keys(&self, counts: &[(AtomicU64, AtomicU64)]) {
-        for (db, (keys, expires)) in counts.iter().enumerate().filter(|(db, _)| !self.data.keyspace.is_empty(*db)) {
-            let stats = self.data.keyspace.db_stats(db, self.env.now_ms);
-            keys.fetch_add(stats.keys as u64, Ordering::Relaxed);
-            expires.fetch_add(stats.expires as u64, Ordering::Relaxed);
         }
     }
 }

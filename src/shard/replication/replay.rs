@@ -3,8 +3,9 @@
 //! Append-only files of Redis before 7 contain scripts verbatim, including those that ended with an error after they
 //! had written. Replaying such a script gives the same writes and the same error, which is not a failure of the load.
 
+use super::Replication;
 use crate::resp::{Out, Proto, Writer};
-use crate::shard::Shard;
+use crate::shard::Env;
 use crate::shard::role::Role;
 
 /// Parts of errors that report a missing feature or a limit of this node.
@@ -44,28 +45,28 @@ pub fn may_depend_on_data(error: &[u8]) -> bool {
     !contains_any(error, &UNSUPPORTED)
 }
 
-impl Shard {
+impl Replication {
     /// Remembers a script's call that this node cannot replay, since `redis.pcall` would hide it.
     #[inline]
-    pub(in crate::shard) fn check_replayed_call(&mut self, reply: &Out) {
-        if self.env.role == Role::Restoring
+    pub fn check_replayed_call(&mut self, env: &Env, reply: &Out) {
+        if env.role == Role::Restoring
             && let Some(error) = reply.buf.strip_prefix(b"-")
             && !may_depend_on_data(error)
         {
-            self.replication.failed_script_call.get_or_insert_with(|| error.trim_ascii_end().to_vec());
+            self.failed_script_call.get_or_insert_with(|| error.trim_ascii_end().to_vec());
         }
     }
 
     /// Makes the reply of a replayed script an error if, and only if, the script could not be replayed.
     #[inline]
-    pub(in crate::shard) fn check_replayed_script(&mut self, reply: &mut Out) {
-        if self.env.role != Role::Restoring {
+    pub fn check_replayed_script(&mut self, env: &Env, reply: &mut Out) {
+        if env.role != Role::Restoring {
             return;
         }
         let own_error = reply.buf.strip_prefix(b"-");
         let own_error =
             own_error.filter(|error| !may_depend_on_data(error) || contains_any(error, &UNSUPPORTED_IN_LUA));
-        let error = self.replication.failed_script_call.take().or_else(|| Some(own_error?.trim_ascii_end().to_vec()));
+        let error = self.failed_script_call.take().or_else(|| Some(own_error?.trim_ascii_end().to_vec()));
         reply.clear();
         let mut writer = Writer::new(reply, Proto::Resp2);
         match error {

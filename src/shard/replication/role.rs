@@ -3,12 +3,10 @@
 //! The control executor decides the role. All shards change at the same moment (see
 //! [`barrier`](crate::shard::barrier)), so no command sees two roles.
 
-use crate::config::{Config, PrimaryAddress};
-use crate::keyspace::ExpiryMode;
+use crate::config::Config;
 use crate::observe::logging;
 use crate::runtime::time_slice;
 use crate::runtime::time_slice::Work;
-use crate::shard::data::own_expiries::OwnExpiries;
 use crate::shard::{Shard, ShardIo};
 
 /// The role of the node.
@@ -47,11 +45,6 @@ pub enum Loading {
 }
 
 impl Shard {
-    /// Returns the primary that the node follows, or will follow once its files are loaded.
-    pub fn primary(&self) -> Option<&PrimaryAddress> {
-        self.replication.primary.as_ref().or(self.env.config.replicaof.as_ref()).filter(|_| self.env.role.is_replica())
-    }
-
     /// Makes this shard a replica. Blocked clients are redirected, or get an error and are closed.
     pub fn become_replica(&mut self, io: &mut ShardIo) {
         if !self.env.role.is_replica() {
@@ -65,7 +58,7 @@ impl Shard {
     /// Makes this shard a primary. `logs` means that a backlog, and possibly replicas, continue from here.
     pub fn become_primary(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
-        self.data.own_expiries = OwnExpiries::default();
+        self.data.own_expiries_mut().clear();
         self.data.log_for_stream(logs);
         self.set_role(Role::Primary);
     }
@@ -102,18 +95,11 @@ impl Shard {
             let is_replica = if role == Role::Restoring { Role::of(&self.env.config) } else { role }.is_replica();
             logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
         }
-        self.reset_expiry_mode();
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
         self.lock_for_removal();
         self.release_awaiting_role();
         // A replica may hold more than its own `maxmemory`, which applies from here on.
-        self.enforce_maxmemory();
-    }
-
-    /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
-    /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
-    pub(in crate::shard) fn reset_expiry_mode(&mut self) {
-        let stays = self.env.role.is_replica() || self.pauses.is_paused();
-        self.data.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
+        self.evictor().enforce_maxmemory();
     }
 }

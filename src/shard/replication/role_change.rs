@@ -8,18 +8,19 @@ use std::rc::Rc;
 use crate::commands::Error;
 use crate::config::PrimaryAddress;
 use crate::runtime::{Core, SocketId};
+use crate::session::table::ClientTable;
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
 use crate::shard::mesh::tasks::{Call, ask_control};
 use crate::shard::server::reconfigure;
-use crate::shard::{Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 const WITH_KEYS: Error =
     Error::text("ERR the role of the node cannot change in a transaction that also has commands over keys");
 
 /// Runs REPLICAOF. Returns whether anything changed.
 pub async fn replica_of(call: &Call, target: Option<PrimaryAddress>) -> Result<bool, Error> {
-    if call.here(|shard, _| shard.holds_locks(call.socket)) {
+    if call.here(|shard, _| holds_locks(&mut shard.clients, call.socket)) {
         // It would wait for its own locks.
         return Err(WITH_KEYS);
     }
@@ -44,32 +45,32 @@ pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>)
     true
 }
 
-impl Shard {
-    /// Starts a role change for the control executor. With `reports`, notifies it when the change is done or was not
-    /// needed.
-    pub fn begin_role_change(&mut self, target: Option<PrimaryAddress>, reports: bool) {
-        let Some((core, tasks)) = self.env.executor() else {
-            return; // the executor is stopping
-        };
-        tasks.spawn(async move {
-            change_role(&core, target).await;
-            if reports {
-                core.with(|_, io| send_to_control(io, Control::RoleChanged));
-            }
-        });
-    }
+/// Starts a role change for the control executor. With `reports`, notifies it when the change is done or was not
+/// needed.
+pub(super) fn start(env: &Env, target: Option<PrimaryAddress>, reports: bool) {
+    let Some((core, tasks)) = env.executor() else {
+        return; // the executor is stopping
+    };
+    tasks.spawn(async move {
+        change_role(&core, target).await;
+        if reports {
+            core.with(|_, io| send_to_control(io, Control::RoleChanged));
+        }
+    });
+}
 
+/// Returns whether a client's running block holds locks.
+fn holds_locks(clients: &mut ClientTable, socket: SocketId) -> bool {
+    let connection = clients.get_mut(socket);
+    connection.and_then(|connection| connection.client.block.running.as_ref()?.transaction).is_some()
+}
+
+impl Shard {
     fn take_role(&mut self, io: &mut ShardIo, target: Option<&PrimaryAddress>, logs: bool) {
         self.replication.primary = target.cloned();
         match target {
             Some(_) => self.become_replica(io),
             None => self.become_primary(io, logs),
         }
-    }
-
-    /// Returns whether a client's running block holds locks.
-    fn holds_locks(&mut self, socket: SocketId) -> bool {
-        let connection = self.clients.get_mut(socket);
-        connection.and_then(|connection| connection.client.block.running.as_ref()?.transaction).is_some()
     }
 }

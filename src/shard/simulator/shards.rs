@@ -356,7 +356,7 @@ fn eviction_outlasts_a_lock_on_all_keys() {
     world.send(world.connect(0), &format!("SET {} v\nMULTI\nDBSIZE\nEXEC", key(0, "k")));
     world.set_memory_pressure(0, true);
     world.run_tasks(0);
-    assert_eq!(world.with(0, |shard, _| (shard.key_count(), shard.data.eviction.is_on)), (1, true));
+    assert_eq!(world.with(0, |shard, _| (shard.data.key_count(), shard.data.eviction.is_on)), (1, true));
 }
 
 #[test]
@@ -534,7 +534,7 @@ fn memory_freed_during_a_compaction_triggers_another() {
     let mut world = World::new(1);
     let compacts = |world: &World| {
         world.with(0, |shard, _| {
-            shard.give_back_memory();
+            shard.data.upkeep_mut().give_back_memory(&shard.env);
             shard.data.upkeep.is_compacting
         })
     };

@@ -53,7 +53,7 @@ fn blocked_and_watching_clients_survive_a_move() {
     assert_eq!(world.data(), data);
     assert_eq!(
         world.with(0, |shard, _| (
-            shard.key_count(),
+            shard.data.key_count(),
             shard.transactions.waiters().is_empty(),
             shard.transactions.watches().is_empty()
         )),

@@ -23,6 +23,7 @@ use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
+use crate::shard::data::eviction;
 use crate::shard::rebalance::slot_moves::{Need, move_slots};
 use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
 use crate::slots::{SLOTS, SlotMap};
@@ -236,7 +237,8 @@ impl World {
                 moved |= self.tick(core, || usize::MAX);
                 moved |= self.run_tasks(core);
                 // Eviction sleeps at times, and resumes its waiting clients when it finds the limit lifted.
-                moved |= self.with(core, |shard, _| shard.data.eviction.is_on && !shard.enforces_maxmemory());
+                moved |=
+                    self.with(core, |shard, _| shard.data.eviction.is_on && !eviction::enforces_maxmemory(&shard.env));
             }
             // A slot move sleeps too.
             moved |= self.shared.moves_slots.load(Ordering::Relaxed);

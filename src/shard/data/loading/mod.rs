@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::own_expiries::OwnExpiries;
+use super::Data;
 use super::snapshot::key_delay;
 use crate::commands::Error;
 use crate::keyspace::{Incoming, KeyHash, Kind, NewCollection, NewStr, Policy, Value};
@@ -18,7 +18,8 @@ use crate::script::Libraries;
 use crate::shard::control::Control;
 use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::role::{Loading, Role};
-use crate::shard::{Shard, ShardIo, send_to_control};
+use crate::shard::scripts::Scripts;
+use crate::shard::{Env, Shard, ShardIo, send_to_control};
 use crate::types::{Encodings, Object};
 
 /// Number of records whose memory is prefetched together.
@@ -109,40 +110,26 @@ pub struct Load {
     delayed_until: Instant,
 }
 
-impl Shard {
-    /// Returns the number of keys in all databases.
-    pub fn key_count(&self) -> usize {
-        (0..self.data.keyspace.databases()).map(|database| self.data.keyspace.len(database)).sum()
-    }
-
-    /// Starts loading a data set, dropping any load in progress. With `flush`, the live data is deleted now. The caller
-    /// holds all locks and calls this on every shard.
-    pub fn begin_loading(&mut self, io: &mut ShardIo, id: u64, loading: Loading, flush: bool) {
-        self.drop_load();
-        self.data.load = Some(Box::new(Load {
+impl Data {
+    /// Starts loading a data set, dropping any load in progress.
+    fn begin_load(&mut self, env: &Env, id: u64) {
+        self.drop_load(env);
+        self.load = Some(Box::new(Load {
             id,
-            incoming: self.data.keyspace.incoming(),
+            incoming: self.keyspace.incoming(),
             libraries: Libraries::default(),
             scratch: Vec::new(),
             delayed_until: Instant::now(),
         }));
-        if flush {
-            let garbage = self.data.keyspace.flush_all();
-            self.discard(garbage);
-            self.install_libraries(Libraries::default());
-            self.note_all_keys_changed(io, 2 * id);
-        }
-        self.set_loading(loading);
     }
 
     /// Loads a parcel and reports the result to the control executor.
-    pub(in crate::shard) fn on_parcel(&mut self, io: &mut ShardIo, id: u64, parcel: &Parcel) {
-        let loaded = self.load(id, parcel).map_err(|error| error.to_string());
-        let delay = loaded
-            .as_ref()
-            .map_or(Duration::ZERO, |keys| key_delay(self.env.config.key_load_delay, *keys, self.env.shards()));
+    pub fn on_parcel(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64, parcel: &Parcel) {
+        let loaded = self.load_parcel(env, scripts, id, parcel).map_err(|error| error.to_string());
+        let delay =
+            loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(env.config.key_load_delay, *keys, env.shards()));
         let report = Control::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
-        match (self.env.executor(), &mut self.data.load) {
+        match (env.executor(), &mut self.load) {
             (Some((core, tasks)), Some(load)) if !delay.is_zero() => {
                 let now = Instant::now();
                 load.delayed_until = load.delayed_until.max(now) + delay;
@@ -157,16 +144,16 @@ impl Shard {
     }
 
     /// Inserts a parcel of this shard's keys and returns their number. Parcels of any other load are dropped.
-    pub fn load(&mut self, id: u64, parcel: &Parcel) -> Result<u64, LoadError> {
-        let Some(load) = self.data.load.as_mut().filter(|load| load.id == id) else { return Ok(0) };
+    fn load_parcel(&mut self, env: &Env, scripts: &mut Scripts, id: u64, parcel: &Parcel) -> Result<u64, LoadError> {
+        let Some(load) = self.load.as_mut().filter(|load| load.id == id) else { return Ok(0) };
         let max_string_bytes = MAX_STRING_BYTES;
         let run = |database: u16, offset: u64| Run {
             database,
             offset,
-            policy: &self.data.policy,
-            now_ms: self.env.now_ms,
+            policy: &self.policy,
+            now_ms: env.now_ms,
             max_string_bytes,
-            encodings: &self.data.encodings,
+            encodings: &self.encodings,
         };
         match parcel {
             Parcel::Records { database, bytes, offset } => {
@@ -175,7 +162,7 @@ impl Shard {
                 insert_all(&mut load.incoming, &run(*database, *offset), records)
             }
             Parcel::Libraries(codes) => {
-                load.libraries = self.scripts.compile_libraries(codes).map_err(LoadError::Library)?;
+                load.libraries = scripts.compile_libraries(codes).map_err(LoadError::Library)?;
                 Ok(0)
             }
             Parcel::Frame(frame) => {
@@ -189,13 +176,47 @@ impl Shard {
         }
     }
 
+    /// Replaces the live keys and functions with those of a load. Returns false if that load is not in progress.
+    fn adopt_load(&mut self, env: &Env, id: u64) -> bool {
+        let Some(load) = self.load.take_if(|load| load.id == id) else { return false };
+        self.upkeep.discard(env, self.keyspace.adopt(load.incoming));
+        self.own_expiries.clear();
+        install_libraries(env, load.libraries);
+        true
+    }
+
+    fn drop_load(&mut self, env: &Env) {
+        if let Some(load) = self.load.take() {
+            self.upkeep.discard(env, load.incoming.into_garbage());
+        }
+    }
+}
+
+fn install_libraries(env: &Env, libraries: Libraries) {
+    if env.id == LIBRARIES_SHARD {
+        env.shared.scripts.set_libraries(libraries);
+    }
+}
+
+impl Shard {
+    /// Starts loading a data set, dropping any load in progress. With `flush`, the live data is deleted now. The caller
+    /// holds all locks and calls this on every shard.
+    pub fn begin_loading(&mut self, io: &mut ShardIo, id: u64, loading: Loading, flush: bool) {
+        self.data.begin_load(&self.env, id);
+        if flush {
+            let garbage = self.data.keyspace.flush_all();
+            self.data.upkeep.discard(&self.env, garbage);
+            install_libraries(&self.env, Libraries::default());
+            self.note_all_keys_changed(io, 2 * id);
+        }
+        self.set_loading(loading);
+    }
+
     /// Replaces the live data set with the loaded one. The caller holds all locks and calls this on every shard.
     pub fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
-        let Some(load) = self.data.load.take_if(|load| load.id == id) else { return };
-        let garbage = self.data.keyspace.adopt(load.incoming);
-        self.discard(garbage);
-        self.data.own_expiries = OwnExpiries::default();
-        self.install_libraries(load.libraries);
+        if !self.data.adopt_load(&self.env, id) {
+            return;
+        }
         self.note_all_keys_changed(io, 2 * id + 1);
         for database in 0..self.data.keyspace.databases() {
             self.rounds().database_changed(database);
@@ -207,20 +228,8 @@ impl Shard {
     /// Drops a partly loaded data set. The live data stays.
     pub fn abort_loading(&mut self, id: u64) {
         if self.data.load.as_ref().is_some_and(|load| load.id == id) {
-            self.drop_load();
+            self.data.drop_load(&self.env);
             self.set_loading(Loading::No);
-        }
-    }
-
-    fn drop_load(&mut self) {
-        if let Some(load) = self.data.load.take() {
-            self.discard(load.incoming.into_garbage());
-        }
-    }
-
-    fn install_libraries(&self, libraries: Libraries) {
-        if self.env.id == LIBRARIES_SHARD {
-            self.env.shared.scripts.set_libraries(libraries);
         }
     }
 

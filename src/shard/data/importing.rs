@@ -1,0 +1,87 @@
+//! The keys of slots that an atomic slot migration is importing. Clients do not see them. They neither expire nor are
+//! evicted: the source sends their deletions.
+
+use super::Data;
+use crate::cluster::migration::Note;
+use crate::shard::clients::pauses::Pauses;
+use crate::shard::control::Control;
+use crate::shard::migration::Report;
+use crate::shard::{Env, Hold, ShardIo, send_to_control};
+use crate::slots::SlotSet;
+
+/// How often the importing slots are logged again, for replicas and files that have started since.
+const NOTE_INTERVAL_MS: u64 = 1000;
+
+/// The slots that are being imported.
+#[derive(Default)]
+pub struct Importing {
+    pub(super) slots: Option<SlotSet>,
+    /// When the slots are next logged. Only set on the first shard.
+    note_at_ms: Option<u64>,
+}
+
+impl Importing {
+    #[inline]
+    pub fn contains(&self, slot: u16) -> bool {
+        self.slots.as_ref().is_some_and(|slots| slots.contains(slot))
+    }
+
+    pub fn hides(&self, key: &[u8]) -> bool {
+        self.slots.is_some() && self.contains(crate::slots::slot_of(key))
+    }
+
+    /// Fails all imports, after a command has emptied a database or an importing slot.
+    pub fn fail_all(&self, io: &mut ShardIo) {
+        if self.slots.is_some() {
+            send_to_control(io, Control::Migration(Report::Flushed));
+        }
+    }
+}
+
+impl Data {
+    /// Replaces the set of importing slots, and logs it.
+    pub fn set_importing(&mut self, env: &Env, pauses: &Pauses, slots: SlotSet) {
+        self.importing.slots = Some(slots).filter(|slots| !slots.is_empty());
+        self.importing.note_at_ms = (env.id == 0).then_some(0);
+        self.note_importing(env, pauses);
+    }
+
+    /// Logs the importing slots for replicas and the append-only file, if the note is due.
+    pub(super) fn note_importing(&mut self, env: &Env, pauses: &Pauses) {
+        if self.importing.note_at_ms.is_none_or(|at_ms| at_ms > env.now_ms)
+            || pauses.is_paused_except_for(Hold::Migration)
+        {
+            return;
+        }
+        let importing = &mut self.importing;
+        importing.note_at_ms = importing.slots.as_ref().map(|_| env.now_ms + NOTE_INTERVAL_MS);
+        let slots = importing.slots.clone().unwrap_or_default();
+        self.log_slot_note(Note::Importing, &slots);
+    }
+
+    /// Returns the number of keys in a database, excluding those being imported.
+    pub fn visible_keys(&self, db: usize) -> usize {
+        let keyspace = &self.keyspace;
+        let hidden = self.importing.slots.iter().flat_map(SlotSet::ranges);
+        keyspace.len(db) - hidden.map(|slots| keyspace.count_in_slots(db, slots)).sum::<usize>()
+    }
+
+    /// Picks a key for RANDOMKEY. If the first pick is hidden, takes a key from a random visible slot or those after
+    /// it.
+    pub fn random_visible_key(&mut self, env: &Env, db: usize) -> Option<Vec<u8>> {
+        let key = self.keyspace.random_key(db, env.now_ms)?.to_vec();
+        if !self.importing.hides(&key) {
+            return Some(key);
+        }
+        let keyspace = &self.keyspace;
+        let visible = keyspace.slots().difference(self.importing.slots.as_ref()?);
+        let start = visible.iter().nth(crate::base::random::random_u64() as usize % visible.len().max(1))?;
+        let from_start = visible
+            .ranges()
+            .filter(|slots| *slots.end() >= start)
+            .map(|slots| start.max(*slots.start())..=*slots.end());
+        from_start
+            .chain(visible.ranges())
+            .find_map(|slots| keyspace.live_key_in_slots(db, slots, env.now_ms).map(<[u8]>::to_vec))
+    }
+}

@@ -1,0 +1,75 @@
+//! The data slot by slot: moving a slot's keys to another shard, and removing them.
+
+use std::ops::Range;
+
+use super::Data;
+use super::own_expiries::MovedExpiries;
+use crate::keyspace::MovedKeys;
+use crate::shard::pipeline::admission::Gates;
+use crate::slots::SlotSet;
+
+/// Keys with their databases.
+pub type Keys = Vec<(usize, Vec<u8>)>;
+
+/// The keys of slots in transit between two shards.
+pub struct MovedData {
+    keys: MovedKeys,
+    expiries: MovedExpiries,
+}
+
+impl Data {
+    /// Returns the slots that have keys.
+    pub fn used_slots(&self) -> SlotSet {
+        self.keyspace.slots().iter().filter(|slot| self.keyspace.has_keys_in(*slot)).collect()
+    }
+
+    /// Returns the transfers needed to move all of this shard's slots. Each of a replica's own expiries counts as one.
+    pub fn transfers(&self) -> usize {
+        self.keyspace.transfers() + self.own_expiries.len()
+    }
+
+    /// Returns the transfers needed to move these slots. Counting may stop above `limit`.
+    pub fn transfers_of(&self, slots: &Range<u16>, limit: usize) -> usize {
+        self.keyspace.transfers_of(slots, limit) + self.own_expiries.in_slots(slots).take(limit + 1).count()
+    }
+
+    /// Extends the keyspace to these slots, so that it can receive their keys.
+    pub fn add_slots(&mut self, slots: &SlotSet) {
+        self.keyspace.set_slots(self.keyspace.slots().union(slots));
+    }
+
+    pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedData {
+        MovedData { keys: self.keyspace.take_slots(slots), expiries: self.own_expiries.take_slots(slots) }
+    }
+
+    /// Inserts keys from another shard, and returns their number.
+    pub fn insert_moved(&mut self, moved: MovedData) -> usize {
+        let before = self.key_count();
+        self.keyspace.attach_slots(moved.keys);
+        self.own_expiries.insert_moved(moved.expiries);
+        self.key_count() - before
+    }
+
+    /// Removes up to `limit` keys of a slot, from all databases.
+    pub fn remove_from_slot(&mut self, slot: u16, limit: usize, now_ms: u64) -> Keys {
+        let (space, mut keys) = (&self.keyspace, Keys::new());
+        for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
+            space.keys_in_slot(db, slot, limit - keys.len(), |key| keys.push((db, key.to_vec())));
+        }
+        for (db, key) in &keys {
+            self.view(*db, now_ms, false).discard(key);
+        }
+        self.changes += keys.len() as u64;
+        keys
+    }
+
+    /// Logs one DEL for each key.
+    pub fn log_deletions(&mut self, gates: Gates, keys: &Keys) {
+        if self.log.is_on() && !keys.is_empty() {
+            for (db, key) in keys {
+                self.log.enter(1, |batch| batch.words(*db, &[b"DEL".as_slice(), key]));
+            }
+            self.unsaved.note_any_key(gates);
+        }
+    }
+}
