@@ -87,11 +87,8 @@ pub struct Shard {
     /// Tasks waiting for a [`Message::Answer`].
     questions: Slab<task::Sender<Box<dyn Any + Send>>>,
     slot_moves: rebalance::slot_moves::SlotMoves,
-    balancing: rebalance::balancing::Balancing,
-    /// Shards waiting to join the node. Used only on the first shard.
-    pending_shards: Option<rebalance::add_shards::PendingShards>,
-    /// Serialises configuration changes. Used only on the first shard.
-    config_lock: server::reconfigure::ConfigLock,
+    load_meter: rebalance::load_meter::LoadMeter,
+    coordinator: rebalance::coordinator::Coordinator,
 }
 
 /// Starts a shard's background tasks once it is installed on its executor.
@@ -101,7 +98,7 @@ pub fn start(core: &Rc<Core<Shard>>) {
     if core.with(|shard, _| shard.env.id) == 0 {
         core.tasks.spawn(watchdog::feed(core.clone()));
         if core.with(|shard, _| shard.env.shards()) > 1 {
-            rebalance::balancing::start(core);
+            rebalance::coordinator::balancing::start(core);
         }
     }
 }
@@ -176,9 +173,8 @@ impl Shard {
             batches: Default::default(),
             questions: Slab::new(),
             slot_moves: Default::default(),
-            balancing: Default::default(),
-            pending_shards: None,
-            config_lock: Default::default(),
+            load_meter: Default::default(),
+            coordinator: Default::default(),
             env: Env::new(id, slots, shared, config, commands),
         };
         shard.resize_per_shard_state();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::InProcess;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::Transit;
-use super::rebalance::cpu_gauge::Processors;
+use super::rebalance::coordinator::cpu_gauge::Processors;
 use super::scripts::LongScripts;
 use crate::base::clock;
 use crate::base::random::random_hex;

@@ -18,6 +18,7 @@ use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::shard::control::Control;
 use crate::shard::data::eviction::is_memory_full;
+use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{Answer, Call, SHUTTING_DOWN, ask_control};
 use crate::shard::role::Role;
 use crate::shard::{Hold, Shard, ShardIo, send_to_control};
@@ -111,7 +112,7 @@ impl Shard {
         let error = match Subcommand::parse(args.get(2)) {
             None if args.is(2, "establish") => {
                 match requests::establish(args, self.cluster.topology(), |slot| self.data.importing().contains(slot)) {
-                    Ok(_) => return self.hand_over(client, args, Default::default()),
+                    Ok(_) => return self.clients.hand_over(client, args, Default::default()),
                     Err(error) => error,
                 }
             }
@@ -168,7 +169,9 @@ impl Shard {
             return Ok(Err("A failover occurred during slot import".to_owned()));
         }
         // Ignore the migration pause. Otherwise two nodes that export to each other would deadlock.
-        if self.pauses.is_paused_except_for(Hold::Migration) || !self.may_run_remote_commands(io) {
+        if self.pauses.is_paused_except_for(Hold::Migration)
+            || !backpressure::may_run_remote_commands(&self.env, &self.gates, io)
+        {
             return Err((batch, None));
         }
         if is_memory_full(&self.env, &mut self.gates) {
@@ -185,7 +188,7 @@ impl Shard {
     }
 
     fn run_imported(&mut self, io: &mut ShardIo, batch: &Batch) -> Result<(), String> {
-        self.disk_trouble().map_err(|error| error.message().escape_ascii().to_string())?;
+        self.env.disk_trouble().map_err(|error| error.message().escape_ascii().to_string())?;
         self.metrics.begin_command();
         let mut reply = Out::default();
         for request in &batch.requests {

@@ -66,16 +66,14 @@ impl Shard {
             });
             self.redirect_blocked(io);
             let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry.names(Kind::ShardChannel));
-            self.close_shard_channels(io, &lost);
+            self.pubsub.close_shard_channels(&self.env, &mut self.clients, io, &lost);
         }
     }
 
     /// Resumes the clients that waited for the role and the topology to agree. Called when either changes.
     pub(super) fn release_awaiting_role(&mut self) {
         for socket in std::mem::take(&mut self.cluster.awaiting_role) {
-            self.with_connection(socket, |shard, connection| {
-                shard.resume_client(&mut connection.client, PauseReason::PAUSE)
-            });
+            self.clients.resume_socket(&self.env.commands, socket, PauseReason::PAUSE);
         }
     }
 }

@@ -7,12 +7,12 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::is_frozen;
 use crate::base::{clock, memory};
 use crate::keyspace::{Compaction, Garbage};
 use crate::observe::stats::Counters;
 use crate::runtime::Core;
 use crate::shard::limits::{COMPACT_PER_TURN, FREE_PER_TURN};
+use crate::shard::server::reconfigure;
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
@@ -206,7 +206,7 @@ impl Shard {
         self.sweep_clients(io);
         self.find_hung_up(io);
         self.maintain_tracking_table();
-        self.check_tls_files();
+        reconfigure::check_tls_files(&self.env, &mut self.coordinator);
         self.data.note_importing(&self.env, &self.pauses);
         self.scripts.tend();
         self.migrate_pool.close_timed_out_links(io);
@@ -217,7 +217,7 @@ impl Shard {
 
     /// Runs one bounded step of active expiry. Returns whether there is more to do now.
     pub(in crate::shard) fn expire_some(&mut self, io: &mut ShardIo, now_ms: u64, entries: usize) -> bool {
-        if is_frozen(&self.pauses, self.transactions.locks()) || self.data.upkeep.active_expiry_disabled {
+        if self.pauses.is_data_frozen(&self.transactions) || self.data.upkeep.active_expiry_disabled {
             return false;
         }
         if self.env.role.is_replica() {

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Data, Locks, is_frozen};
+use super::Data;
 use crate::base::memory;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags};
@@ -26,6 +26,7 @@ use crate::shard::clients::pauses::Pauses;
 use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_A_COMMAND, EVICTIONS_PER_TURN, OVERSHOOT_BYTES};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
+use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
@@ -97,7 +98,7 @@ pub struct Evictor<'a> {
     env: &'a Env,
     data: &'a mut Data,
     gates: &'a mut Gates,
-    locks: &'a Locks,
+    transactions: &'a Transactions,
     pauses: &'a Pauses,
     counters: &'a mut Counters,
 }
@@ -206,14 +207,14 @@ impl Evictor<'_> {
     /// Evicts until memory is within the limit or this shard's share of `entries` is gone, and returns the number
     /// evicted. Locked keys are skipped, because a MULTI block that wrote them is not logged yet.
     fn evict(&mut self, entries: usize) -> usize {
-        if is_frozen(self.pauses, self.locks) {
+        if self.pauses.is_data_frozen(self.transactions) {
             return 0;
         }
         let enough = eviction_share(self.env, entries);
-        let mut evicted = 0;
+        let (locks, mut evicted) = (self.transactions.locks(), 0);
         while evicted < enough && is_above_limit(self.env, *self.gates) {
             let is_evictable =
-                |hash| self.locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
+                |hash| locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
             if self.data.keyspace.evict_one(&self.data.policy, self.env.now_ms, is_evictable).is_none() {
                 break;
             }
@@ -273,8 +274,8 @@ impl Evictor<'_> {
         let wanted = self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates);
         // The remaining evictable keys may be on other shards.
         self.data.eviction.is_wanted |= wanted;
-        self.data.eviction.is_on =
-            self.gates.full || (wanted && (evicted > 0 || self.gates.locks || is_frozen(self.pauses, self.locks)));
+        self.data.eviction.is_on = self.gates.full
+            || (wanted && (evicted > 0 || self.gates.locks || self.pauses.is_data_frozen(self.transactions)));
         match self.data.eviction.is_on {
             false => Remaining::Nothing,
             true if evicted > 0 => Remaining::More,
@@ -342,7 +343,7 @@ impl Shard {
             env: &self.env,
             data: &mut self.data,
             gates: &mut self.gates,
-            locks: self.transactions.locks(),
+            transactions: &self.transactions,
             pauses: &self.pauses,
             counters: &mut self.metrics.stats.counters,
         }
@@ -361,9 +362,7 @@ impl Shard {
         self.evictor().publish_evictable();
         if !is_memory_full(&self.env, &mut self.gates) {
             for socket in std::mem::take(&mut self.data.eviction.waiting) {
-                self.with_connection(socket, |shard, connection| {
-                    shard.resume_client(&mut connection.client, PauseReason::MEMORY)
-                });
+                self.clients.resume_socket(&self.env.commands, socket, PauseReason::MEMORY);
             }
             io.tick_again();
         }

@@ -32,19 +32,23 @@ impl Shard {
 
     /// Processes change records that were set aside, such as those of a script.
     pub(in crate::shard) fn process_changes(&mut self, io: &mut ShardIo, changes: &Changes, author: Option<Author>) {
-        self.run_hooks(io, changes, |shard, key, cause| shard.invalidate(key, author, Place::Last, cause));
+        self.run_hooks(io, changes, |shard, key, cause| {
+            shard.invalidator().invalidate(key, author, Place::Last, cause)
+        });
     }
 
     /// Processes the changes of a command whose reply has the number `sequence` in its client's reply queue.
     #[cold]
     pub(in crate::shard) fn process_request_changes(&mut self, io: &mut ShardIo, author: Author, sequence: u32) {
         let (changes, place) = (self.data.keyspace.changes.take(), Place::After(sequence));
-        self.run_hooks(io, &changes, |shard, key, cause| shard.invalidate(key, Some(author), place, cause));
+        self.run_hooks(io, &changes, |shard, key, cause| {
+            shard.invalidator().invalidate(key, Some(author), place, cause)
+        });
     }
 
     /// Processes the changes that come back with lent keys. The borrower has already sent their invalidations.
     pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
-        self.run_hooks(io, &checkout.changes, |shard, key, _| shard.restore_readers(checkout, key));
+        self.run_hooks(io, &checkout.changes, |shard, key, _| shard.caching.restore_readers(checkout, key));
     }
 
     /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.
@@ -58,7 +62,7 @@ impl Shard {
                         self.rounds().key_changed(usize::from(change.db), change.hash);
                     }
                 }
-                ChangeKind::Event(class, name) => self.publish_event(io, change.db, class, name, key),
+                ChangeKind::Event(class, name) => self.publisher().publish_event(io, change.db, class, name, key),
             }
         }
     }

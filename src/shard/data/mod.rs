@@ -27,7 +27,6 @@ use super::Env;
 use super::clients::pauses::Pauses;
 use super::limits::MAX_STRING_BYTES;
 use super::pipeline::call::{Call, Route};
-use super::transactions::Waiter;
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
 use crate::commands::{Ctx, Error, Outcome};
@@ -37,7 +36,6 @@ use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
 use crate::rdb::Compression;
 use crate::resp::{Args, Writer};
 use crate::slots::SlotSet;
-use crate::transaction::locks::LockTable;
 use crate::types::{Encodings, hash, list, set, stream, zset};
 
 pub struct Data {
@@ -312,14 +310,6 @@ pub struct Settings {
     active_expiry_disabled: bool,
 }
 
-type Locks = LockTable<Waiter>;
-
-/// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The lock
-/// may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on a replica.
-fn is_frozen(pauses: &Pauses, locks: &Locks) -> bool {
-    pauses.is_paused() || locks.is_shard_exclusive()
-}
-
 /// Upper bounds on the element count and total bytes of a compact collection, regardless of the directives. Redis has
 /// the same byte limit, and an entry stores the size in 32 bits.
 const MAX_COMPACT_ELEMENTS: usize = u16::MAX as usize;
@@ -355,17 +345,4 @@ fn encodings(config: &Config) -> Encodings {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn compact_encodings_fit_an_entry_for_any_configuration() {
-        let mut most = Config::default();
-        most.hash_max_listpack_entries = u64::MAX;
-        most.hash_max_listpack_value = u64::MAX;
-        most.set_max_intset_entries = u64::MAX;
-        let Encodings { hash, set, .. } = encodings(&most);
-        assert!(hash.max_fields * hash.max_bytes <= MAX_COMPACT_BYTES);
-        assert!(set.intset_entries <= MAX_COMPACT_BYTES / size_of::<i64>());
-    }
-}
+mod tests;

@@ -144,7 +144,7 @@ impl Shard {
     /// shard.
     #[inline]
     pub fn close_log(&mut self, io: &mut ShardIo) {
-        self.post_invalidations(io);
+        self.invalidator().post(io);
         if self.data.log.is_on() {
             self.data.send_log(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);
         }

@@ -229,12 +229,6 @@ impl Shard {
     }
 
     #[inline]
-    #[deprecated(note = "use self.config_lock.check_tls_files(&self.env)")]
-    pub(in crate::shard) fn check_tls_files(&mut self) {
-        self.config_lock.check_tls_files(&self.env)
-    }
-
-    #[inline]
     #[deprecated(note = "use server::may_debug(&self.env.config, client)")]
     pub(in crate::shard) fn may_debug(&self, client: &Client) -> bool {
         server::may_debug(&self.env.config, client)

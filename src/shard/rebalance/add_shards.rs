@@ -93,7 +93,7 @@ pub(in crate::shard) async fn start(core: &Core<Shard>, config: &Config) -> Resu
 
 /// Adds the pending shards to the node. Runs on the first shard while the node is quiesced.
 pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
-    let Some(pending) = core.with(|shard, _| shard.pending_shards.take()) else { return };
+    let Some(pending) = core.with(|shard, _| shard.coordinator.take_pending_shards()) else { return };
     let slots = core.with(|shard, _| shard.env.slots.with_shard_count(pending.shards()));
     let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = pending;
     // The answer arrives after all orders that the control executor sent only to the old shards.

@@ -1,36 +1,11 @@
-//! Moves slots between the shards of a running node, with their keys and all state attached to them.
-//!
-//! Every shard holds back new commands while those in flight finish. Then all keys on all shards are locked. Once no
-//! message routed by the old map remains, segments move between tables by pointer, every shard adopts the new map, and
-//! commands resume.
-//!
-//! Invariants
-//! - No command sees half of a move. None is lost, runs twice or overtakes another command of its client.
-//! - Clients keep watching, tracking or blocking on a moved key, and its TTL is unchanged.
-//! - Large moves run in several steps ([`TRANSFERS_PER_STEP`]). After each, clients get as much time as the step took.
-//! - A move is abandoned if work in flight does not finish in time ([`Need`]), or during a snapshot or a load. Commands
-//!   then resume, and the slots not yet moved stay where they are.
-//! - While a long script runs, a move is refused without holding back any command.
-//!
-//! Only one move runs at a time, and a second request is refused. Adding shards quiesces the node in the same way
-//! ([`add_shards`](super::add_shards)).
+//! One shard's part in a slot move: holding back commands, reporting what prevents the move, and handing over the keys
+//! of slots with the state attached to them. `coordinator/slot_moves.rs` drives the move and states its invariants.
 
 use std::ops::Range;
-use std::rc::Rc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
-use tracing::info;
-
-use super::add_shards;
-use crate::base::sys::SmallPagesGuard;
-use crate::commands::{Error, Outcome};
-use crate::runtime::{Core, ExecutorId};
+use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
-use crate::shard::barrier::lock_all;
-use crate::shard::control::Control;
 use crate::shard::data::{Data, MovedData};
-use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
 use crate::tracking;
@@ -40,36 +15,10 @@ use crate::transaction::watch::{MovedVersions, Watched};
 
 /// Maximum transfers (usually segments of about 80 keys) that leave one shard per step: a stall of a few milliseconds.
 /// A slot always moves whole, even if it needs more.
-const TRANSFERS_PER_STEP: usize = 4 * 1024;
-/// A slot that needs more transfers than this is large. The balancer avoids moving it.
-const LARGE_SLOT_TRANSFERS: usize = 2 * TRANSFERS_PER_STEP;
-/// Minimum number of checks for work in flight before giving up. When ticks are long, so is each check.
-const MIN_DRAIN_CHECKS: usize = 3;
-/// The pause between two checks.
-const DRAIN_POLL: Duration = Duration::from_micros(100);
-
-const MOVING: Error = Error::text("ERR slots are changing their core already");
-const LONG_SCRIPT: Error = Error::text("BUSY slots cannot move: a long script is running");
-const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
-
-/// How much a move may delay clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
-    /// An operator has requested the move.
-    Required,
-    Optional,
-}
-
-impl Need {
-    /// Returns how long new commands are held back while work in flight finishes.
-    fn drain_timeout(self) -> Duration {
-        Duration::from_millis(if self == Need::Required { 100 } else { 8 })
-    }
-}
-
+pub(super) const TRANSFERS_PER_STEP: usize = 4 * 1024;
 /// The change that is made while the node is quiesced.
 #[derive(Clone)]
-enum Step {
+pub(super) enum Step {
     /// Adopt this slot map.
     Move(SlotMap),
     AddShards,
@@ -86,21 +35,8 @@ pub enum Obstacle {
     Loading,
 }
 
-impl Obstacle {
-    fn error(self) -> Error {
-        match self {
-            Obstacle::Commands => Error::text("BUSY slots cannot move: commands that are under way take too long"),
-            Obstacle::Clients => {
-                Error::text("BUSY slots cannot move: clients are paused, or do not read their replies")
-            }
-            Obstacle::Snapshot => Error::text("BUSY slots cannot move: a snapshot is being sent"),
-            Obstacle::Loading => Error::text("LOADING slots cannot move: a data set is being loaded"),
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
+pub(super) enum Phase {
     #[default]
     Idle,
     /// New commands wait while those in flight finish.
@@ -133,176 +69,8 @@ impl SlotMoves {
     }
 }
 
-/// Moves slots between shards. On success, the slot map equals `target`.
-pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
-    let (started, mut steps) = (Instant::now(), 0);
-    let outcome = run_exclusively(core, async {
-        while let Some(next) = next_step(core, target).await {
-            let step_began = Instant::now();
-            let outcome = take_step(core, Step::Move(next), need).await;
-            core.tasks.sleep(step_began.elapsed()).await;
-            outcome?;
-            steps += 1;
-        }
-        Ok(())
-    })
-    .await;
-    if steps > 0 {
-        let slots = core.with(|shard, _| shard.env.slots.clone());
-        info!(
-            "Moved slots between shards in {steps} steps and {} ms. New slot map: {slots}",
-            started.elapsed().as_millis()
-        );
-    }
-    outcome
-}
-
-/// Lets the pending shards join the node.
-pub async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
-    run_exclusively(core, take_step(core, Step::AddShards, Need::Required)).await
-}
-
-/// Runs `steps`, unless another move is in progress.
-async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
-    let flag = |to: bool| core.with(|shard, _| shard.env.shared.moves_slots.swap(to, Ordering::AcqRel));
-    if flag(true) {
-        return Err(MOVING);
-    }
-    // A step makes small allocations of many sizes on executors that may have had none. Each could fault in a huge page
-    // while all clients wait.
-    let small_pages = SmallPagesGuard::begin();
-    let outcome = steps.await;
-    drop(small_pages);
-    flag(false);
-    outcome
-}
-
-/// Returns the slots above [`LARGE_SLOT_TRANSFERS`], each with its shard.
-pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
-    let look = |shard: &mut Shard, _: &mut ShardIo| -> Vec<_> {
-        shard.data.keyspace().large_slots(LARGE_SLOT_TRANSFERS).into_iter().map(|slot| (slot, shard.env.id)).collect()
-    };
-    on_all(core, look).await.concat()
-}
-
-/// Returns the next intermediate map towards `target`, or `None` once it is reached.
-async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> {
-    let now = core.with(|shard, _| shard.env.slots.clone());
-    if now == *target {
-        return None;
-    }
-    let map = target.clone();
-    let slots = on_all(core, move |shard, _| longest_step(&shard.env, &shard.data, shard.caching.table.keys(), &map))
-        .await
-        .into_iter()
-        .min()
-        .unwrap_or(1);
-    Some(now.towards(target, slots))
-}
-
-/// Quiesces the node and takes one step.
-async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(), Error> {
-    // A script that is already older than the drain timeout is unlikely to end within it, and each attempt would stall
-    // all clients.
-    if on_all(core, move |shard, _| shard.has_script_older_than(need.drain_timeout())).await.contains(&true) {
-        return Err(LONG_SCRIPT);
-    }
-    // Check for long-lasting obstacles first, without stalling any client.
-    let early = find_obstacle(core, &step, None).await.filter(|found| *found > Obstacle::Commands);
-    let lock = match early {
-        Some(obstacle) => Err(obstacle.error()),
-        None => quiesce(core, &step, need).await,
-    };
-    if let Ok(lock) = lock {
-        match step {
-            Step::Move(slots) => {
-                move_keys(core, &slots).await;
-                ask_control(core, |answer| Control::SlotsMoved { slots, answer }).await;
-            }
-            Step::AddShards => add_shards::admit(core).await,
-        }
-        core.with(|shard, io| shard.end_transaction(io, lock));
-    }
-    // Resume the primary's stream first, because a replica's clients must see the writes that arrived meanwhile.
-    ask_control(core, Control::ResumeStream).await;
-    on_all(core, |shard, io| shard.end_slot_move(io)).await;
-    lock.map(drop)
-}
-
-/// Holds back new commands, waits until nothing is in flight, and locks all keys. Returns the transaction that the
-/// caller must end.
-async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usize, Error> {
-    on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
-    let (until, mut checks) = (Instant::now() + need.drain_timeout(), 0);
-    loop {
-        checks += 1;
-        // Check without locks first: a command that queued for them would be more work in flight.
-        let mut obstacle = find_obstacle(core, step, None).await;
-        if obstacle.is_none() {
-            let lock = lock_all(core).await.ok_or(SHUTTING_DOWN)?;
-            on_all(core, |shard, _| shard.enter_phase(Phase::Moving)).await;
-            let own = core.with(|shard, _| shard.env.id);
-            obstacle = find_obstacle(core, step, Some(own)).await;
-            if obstacle.is_none() {
-                return Ok(lock);
-            }
-            on_all(core, |shard, io| shard.send_postponed_notices(io, Phase::Draining)).await;
-            core.with(|shard, io| shard.end_transaction(io, lock));
-        }
-        match obstacle {
-            Some(obstacle)
-                if obstacle > Obstacle::Commands || checks >= MIN_DRAIN_CHECKS && Instant::now() >= until =>
-            {
-                return Err(obstacle.error());
-            }
-            Some(_) | None => core.tasks.sleep(DRAIN_POLL).await,
-        }
-    }
-}
-
-/// Drains in-flight messages with an all-to-all round trip, and returns the greatest obstacle found. `holder` is the
-/// shard whose task holds all locks.
-async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
-    let mut found = ask_control(core, Control::PauseStream).await.flatten();
-    let ask_all = |shard: usize| {
-        let step = step.clone();
-        let look = move |shard: &mut Shard, _: &mut ShardIo| shard.obstacle(&step, holder);
-        ask_task(core, shard, |core| async move { on_all(&core, look).await.into_iter().flatten().max() })
-    };
-    let answers: Vec<_> = (0..core.with(|shard, _| shard.env.shards())).map(ask_all).collect();
-    for answer in answers {
-        found = found.max(answer.await.flatten());
-    }
-    found
-}
-
-/// Makes every shard hand over the slots it loses and adopt the new map. The node must be quiesced.
-async fn move_keys(core: &Rc<Core<Shard>>, next: &SlotMap) {
-    let map = next.clone();
-    on_all(core, move |shard, _| shard.data.add_slots(&map.slots_of(shard.env.id))).await;
-    let shards = next.shard_count();
-    let hand_over = |shard: usize| {
-        let map = next.clone();
-        ask_task(core, shard, move |core| async move { hand_over(&core, &map).await })
-    };
-    let answers: Vec<_> = (0..shards).map(hand_over).collect();
-    for answer in answers {
-        answer.await;
-    }
-    let map = next.clone();
-    on_all(core, move |shard, _| shard.adopt_slot_map(&map)).await;
-}
-
-/// Hands over the slots that this map assigns to other shards.
-async fn hand_over(core: &Rc<Core<Shard>>, map: &SlotMap) {
-    for SlotHandover { slots, to } in core.with(|shard, _| shard.env.slots.handovers(shard.env.id, map)) {
-        let slot_data = core.with(|shard, _| shard.take_slot_data(&slots));
-        ask(core, to, |shard, _| shard.insert_slot_data(slot_data)).await;
-    }
-}
-
 /// The keys of some slots, with the state attached to them.
-struct SlotData {
+pub(super) struct SlotData {
     keys: MovedData,
     queues: Vec<MovedQueue>,
     versions: MovedVersions,
@@ -310,20 +78,20 @@ struct SlotData {
 }
 
 impl Shard {
-    fn enter_phase(&mut self, phase: Phase) {
+    pub(super) fn enter_phase(&mut self, phase: Phase) {
         self.slot_moves.phase = phase;
         self.set_gates();
     }
 
     /// Resumes commands after a move.
-    fn end_slot_move(&mut self, io: &mut ShardIo) {
+    pub(super) fn end_slot_move(&mut self, io: &mut ShardIo) {
         self.send_postponed_notices(io, Phase::Idle);
         io.tick_again();
     }
 
     /// Enters `phase`, in which keys match the slot map, and notifies owners of the clients that stopped blocking or
     /// watching.
-    fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
+    pub(super) fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
         self.enter_phase(phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
         self.forget_watched(io, unwatched);
@@ -334,7 +102,7 @@ impl Shard {
 
     /// Returns what prevents the step on this shard, including work with or for other shards. `holder` is the shard
     /// whose single transaction holds all locks.
-    fn obstacle(&self, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
+    pub(super) fn obstacle(&self, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
         if self.data.is_loading() {
             return Some(Obstacle::Loading);
         }
@@ -363,19 +131,19 @@ impl Shard {
     }
 
     /// Adopts a new slot map and restricts the keyspace to this shard's slots in it.
-    fn adopt_slot_map(&mut self, map: &SlotMap) {
+    pub(super) fn adopt_slot_map(&mut self, map: &SlotMap) {
         let slots = map.slots_of(self.env.id);
         self.metrics.stats.counters.slot_moves += u64::from(slots != self.env.slots.slots_of(self.env.id));
         self.data.keyspace_mut().set_slots(slots);
         self.env.slots = map.copy();
     }
 
-    fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
+    pub(super) fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
         let (queues, versions) = self.transactions.take_slots(slots);
         SlotData { keys: self.data.take_slots(slots), queues, versions, readers: self.caching.table.take_slots(slots) }
     }
 
-    fn insert_slot_data(&mut self, slot_data: SlotData) {
+    pub(super) fn insert_slot_data(&mut self, slot_data: SlotData) {
         let SlotData { keys, queues, versions, readers } = slot_data;
         self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
         self.caching.table.insert_slots(readers);
@@ -389,7 +157,7 @@ impl Shard {
 
 /// Returns by how many slots the boundaries can move towards `target` while this shard stays within
 /// [`TRANSFERS_PER_STEP`]; at least 1.
-fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: &SlotMap) -> u16 {
+pub(super) fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: &SlotMap) -> u16 {
     let of_handover = |SlotHandover { slots, .. }: &SlotHandover| {
         data.transfers_of(slots, TRANSFERS_PER_STEP) + tracked_keys.min(slots.len())
     };

@@ -84,9 +84,7 @@ impl Shard {
     /// Resumes waiting reads, because the stream input that preceded the request has arrived here.
     pub fn release_late_reads(&mut self, io: &mut ShardIo) {
         for socket in self.replication.late_reads.take_released(&self.env, io) {
-            self.with_connection(socket, |shard, connection| {
-                shard.resume_client(&mut connection.client, PauseReason::STREAM)
-            });
+            self.clients.resume_socket(&self.env.commands, socket, PauseReason::STREAM);
         }
         io.tick_again();
     }

@@ -131,7 +131,7 @@ impl Shard {
                 self.metrics.latency.observe(event, crate::base::clock::unix_ms() / 1000, latency_ms)
             }
             Order::Publish { channel, message } => {
-                self.publish_now(io, Kind::Channel, channel.as_bytes(), message.as_bytes());
+                self.publisher().publish_now(io, Kind::Channel, channel.as_bytes(), message.as_bytes());
             }
             Order::FindUsedSlots => {
                 let used = self.data.used_slots();

@@ -23,8 +23,8 @@ use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::client::Client;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all};
 use crate::shard::rebalance::client_moves::hold_moves;
+use crate::shard::rebalance::coordinator::with_config_lock;
 use crate::shard::server::reconfigure;
-use crate::shard::server::reconfigure::with_config_lock;
 use crate::shard::{Env, Shard};
 
 const DEFAULT_LOG_ENTRIES: i64 = 10;

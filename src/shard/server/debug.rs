@@ -17,7 +17,7 @@ use crate::shard::Env;
 use crate::shard::control::{ClusterControl, Control};
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask, ask_control, build_reply};
-use crate::shard::rebalance::slot_moves::{Need, move_slots};
+use crate::shard::rebalance::coordinator::slot_moves::{Need, move_slots};
 use crate::shard::send_to_control;
 use crate::shard::transactions::multi::NOT_IN_BLOCK;
 use crate::slots::{self, SlotMap};

@@ -14,7 +14,7 @@ use crate::runtime::Core;
 use crate::shard::Shard;
 use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply, on_all};
 use crate::shard::pipeline::metrics::read_times;
-use crate::shard::server::reconfigure::with_config_lock;
+use crate::shard::rebalance::coordinator::with_config_lock;
 
 pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let (name, mode) = call.here(|shard, _| (shard.env.commands.get(id).name, mode(&shard.env.config)));

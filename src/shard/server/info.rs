@@ -126,7 +126,7 @@ impl Shard {
             locks: self.transactions.locks().len(),
             watched_keys: self.transactions.watches().len(),
             cpu_us: sys::thread_cpu_time().map_or(0, |time| time.as_micros() as u64),
-            balance: self.balancing.info.clone(),
+            balance: self.coordinator.balance_info().clone(),
             clients: 0,
             watching: 0,
             blocked: self.transactions.blocked().len(),

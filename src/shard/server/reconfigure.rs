@@ -9,7 +9,6 @@
 //! A change never waits for a key, so a task that holds keys may wait for a change. `Shard::set_config` applies a
 //! change to one shard.
 
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread;
@@ -22,85 +21,17 @@ use crate::config::table::{self, Feature};
 use crate::config::{self, Config, Origin, PrimaryAddress};
 use crate::net::tls;
 use crate::observe::logging;
-use crate::runtime::task::{Receiver, Sender, Tasks};
 use crate::runtime::{Core, file_limit};
 use crate::shard::control::Control;
 use crate::shard::limits::THREAD_POLL;
 use crate::shard::listeners;
 use crate::shard::listeners::{Listeners, NewListeners};
-use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
+use crate::shard::mesh::tasks::{ask, ask_control, on_all};
 use crate::shard::rebalance::add_shards;
-use crate::shard::rebalance::add_shards::PendingShards;
-use crate::shard::rebalance::balancing;
+use crate::shard::rebalance::coordinator::{Coordinator, balancing, with_config_lock};
 use crate::shard::{Env, Shard, ShardIo};
 
 const SHUTTING_DOWN_REPLY: &str = "ERR server is shutting down";
-
-/// A FIFO lock that serialises configuration changes. Each waiter is a client command or a role change, so their number
-/// is bounded.
-#[derive(Default)]
-pub struct ConfigLock {
-    taken: bool,
-    waiting: VecDeque<Sender<()>>,
-    /// When the TLS files were last checked for changes; `u64::MAX` during a check.
-    tls_checked_ms: u64,
-}
-
-impl ConfigLock {
-    /// Acquires the lock, or returns a receiver that resolves once the caller holds it.
-    fn take(&mut self, tasks: &Tasks) -> Option<Receiver<()>> {
-        if !std::mem::replace(&mut self.taken, true) {
-            return None;
-        }
-        let (sender, receiver) = tasks.oneshot();
-        self.waiting.push_back(sender);
-        Some(receiver)
-    }
-
-    fn release(&mut self) {
-        match self.waiting.pop_front() {
-            Some(next) => next.send(()),
-            None => self.taken = false,
-        }
-    }
-
-    /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
-    pub fn check_tls_files(&mut self, env: &Env) {
-        let interval_ms = u64::from(env.config.tls_auto_reload_interval) * 1000;
-        let is_due = interval_ms > 0 && env.now_ms.saturating_sub(self.tls_checked_ms) >= interval_ms;
-        if is_due
-            && env.id == 0
-            && env.config.tls.is_some()
-            && let Some((core, tasks)) = env.executor()
-        {
-            self.tls_checked_ms = u64::MAX;
-            tasks.spawn(async move {
-                reload_tls(&core).await;
-                core.with(|shard, _| shard.config_lock.tls_checked_ms = shard.env.now_ms);
-            });
-        }
-    }
-}
-
-/// Runs `work` on the first shard under the configuration lock. Returns `None` only if the process exits first.
-pub(in crate::shard) async fn with_config_lock<R, W>(
-    core: &Rc<Core<Shard>>,
-    work: impl FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
-) -> Option<R>
-where
-    R: Send + 'static,
-    W: Future<Output = R> + 'static,
-{
-    let task = move |core: Rc<Core<Shard>>| async move {
-        if let Some(turn) = core.with(|shard, _| shard.config_lock.take(&core.tasks)) {
-            turn.await;
-        }
-        let result = work(core.clone()).await;
-        core.with(|shard, _| shard.config_lock.release());
-        result
-    };
-    ask_task(core, 0, task).await
-}
 
 /// Runs CONFIG SET, applying all pairs or none. On failure, returns the error reply.
 pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
@@ -109,8 +40,7 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
         if is_changed("maxclients") {
-            let shards =
-                core.with(|shard, _| shard.pending_shards.as_ref().map_or(shard.env.shards(), PendingShards::shards));
+            let shards = core.with(|shard, _| shard.coordinator.planned_shards().unwrap_or(shard.env.shards()));
             file_limit::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
         }
         // Reload even if the value is unchanged: the files may have been replaced.
@@ -154,7 +84,7 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
             balancing::start(&core);
         }
         if is_changed("shards") {
-            core.with(|shard, _| shard.pending_shards = newcomers);
+            core.with(|shard, _| shard.coordinator.set_pending_shards(newcomers));
         }
         if is_changed("loglevel") {
             logging::set_level(new.loglevel);
@@ -209,6 +139,21 @@ pub(in crate::shard) fn with_users(current: &Config, users: &Users) -> Config {
     // In a cluster, the node table records the primary.
     config.replicaof.take_if(|_| config.cluster_enabled);
     config
+}
+
+/// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.
+pub(in crate::shard) fn check_tls_files(env: &Env, coordinator: &mut Coordinator) {
+    let interval_ms = u64::from(env.config.tls_auto_reload_interval) * 1000;
+    if env.id == 0
+        && env.config.tls.is_some()
+        && let Some((core, tasks)) = env.executor()
+        && coordinator.begin_tls_check(env.now_ms, interval_ms)
+    {
+        tasks.spawn(async move {
+            reload_tls(&core).await;
+            core.with(|shard, _| shard.coordinator.end_tls_check(shard.env.now_ms));
+        });
+    }
 }
 
 /// Reloads certificates and keys if they have changed. They are read outside the configuration lock, so that a slow

@@ -24,7 +24,7 @@ use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::Control;
 use crate::shard::data::eviction;
-use crate::shard::rebalance::slot_moves::{Need, move_slots};
+use crate::shard::rebalance::coordinator::slot_moves::{Need, move_slots};
 use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
 use crate::slots::{SLOTS, SlotMap};
 

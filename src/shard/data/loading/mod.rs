@@ -239,7 +239,7 @@ impl Shard {
             self.transactions.note_all_modified(database);
         }
         // The control executor stands in as the flush's coordinator.
-        self.announce_flush(io, (REPLICATION, moment));
+        self.invalidator().announce_flush(io, (REPLICATION, moment));
     }
 }
 

@@ -7,8 +7,6 @@
 //! - A move required by the configuration is retried until it succeeds. A load-based move is retried only if the
 //!   balancer suggests it again.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,20 +18,14 @@ use super::cpu_gauge::CpuGauge;
 use super::slot_moves::{Need, add_shards, find_large_slots, move_slots};
 use crate::balance::{Balancer, Decision, LoadMetrics, Sample, WARM};
 use crate::base::random::random_u64;
-use crate::base::sys;
 use crate::commands::{Error, Outcome};
 use crate::config::Balance;
-use crate::observe::info::BalanceInfo;
-use crate::observe::stats::Counters;
 use crate::runtime::Core;
-use crate::session::client::{Connection, PauseReason};
-use crate::session::table::ClientTable;
 use crate::shard::data::Data;
-use crate::shard::limits::CLIENTS_WEIGHED_PER_ROUND;
 use crate::shard::mesh::tasks::{ask, on_all};
 use crate::shard::role::Role;
 use crate::shard::server::reconfigure;
-use crate::shard::{Env, Shard, ShardIo, Shared};
+use crate::shard::{Env, Shard, Shared};
 use crate::slots::{SLOTS, SlotMap};
 
 const ROUND: Duration = Duration::from_millis(100);
@@ -44,11 +36,6 @@ const SPREAD_STEPS: usize = 4;
 const SPREAD_PAUSE: Duration = Duration::from_millis(20);
 /// Interval between counts of idle CPUs under steady load. `/proc/stat` is slow to read on large machines.
 const GAUGE_MS: u128 = 1_000;
-/// Assumed longest sleep of a busy executor, in seconds. Any other missing time is attributed to interrupts or the
-/// hypervisor.
-const LONGEST_SLEEP: f64 = 1e-3;
-/// CPU share below which a shard's connections are not inspected.
-const IDLE_CPU_SHARE: f64 = 0.01;
 /// The number of clients that a replication stream counts as, since it never waits for replies.
 const STREAM_CLIENTS: f64 = 256.0;
 /// Interval between rechecks of large slots. A slot that has shrunk but is still pinned could block a decision.
@@ -57,95 +44,6 @@ const LARGE_SLOTS_MS: u64 = 2_000;
 const SHUFFLED_PINS: usize = 2;
 
 const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
-
-/// Per-shard load balancing state.
-#[derive(Default)]
-pub struct Balancing {
-    /// This thread's scheduler statistics, opened by the first measurement. Not every kernel provides them.
-    schedstat: Option<Option<File>>,
-    last: Reading,
-    /// Whether the balancing task has started. This field and `info` are used only on the first shard.
-    is_started: bool,
-    pub info: BalanceInfo,
-}
-
-/// Cumulative counters since start-up.
-#[derive(Default)]
-struct Reading {
-    uptime: Duration,
-    ran: Duration,
-    waited: Duration,
-    parks: u64,
-    counters: Counters,
-}
-
-impl Balancing {
-    /// Returns this shard's load since the last call.
-    fn measure_load(&mut self, env: &Env, clients: &ClientTable, counters: &Counters, io: &ShardIo) -> LoadMetrics {
-        let schedstat = self.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
-        let now = Reading {
-            uptime: env.shared.started.elapsed(),
-            ran: sys::thread_cpu_time().unwrap_or_default(),
-            waited: schedstat.as_ref().and_then(time_in_run_queue).unwrap_or_default(),
-            parks: io.counters.parks,
-            counters: counters.clone(),
-        };
-        let (last, now) = (std::mem::replace(&mut self.last, now), &self.last);
-        let elapsed = (now.uptime - last.uptime).max(Duration::from_micros(1));
-        // CONFIG RESETSTAT resets the counters.
-        let per_second = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now) as f64 / elapsed.as_secs_f64();
-        let rate = |counter: fn(&Counters) -> u64| per_second(counter(&now.counters), counter(&last.counters));
-        let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);
-        let parks = per_second(now.parks, last.parks);
-        let missing = if busy > WARM { 1.0 - busy - parks * LONGEST_SLEEP } else { 0.0 };
-        let (clients, queued) = if busy > IDLE_CPU_SHARE { count_clients(env, clients, elapsed) } else { (0.0, 0.0) };
-        LoadMetrics {
-            busy,
-            waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed).max(missing),
-            commands: (rate(|all| all.commands_processed) - rate(|all| all.nested_commands)).max(0.0),
-            executing: (rate(|all| all.command_nanos) - rate(|all| all.nested_nanos)).max(0.0) / 1e9,
-            reads: rate(|all| all.reads_processed),
-            hops: rate(|all| all.remote_commands_sent),
-            batches: rate(|all| all.batches_sent),
-            coordinated: rate(|all| all.coordinated_commands),
-            parks,
-            clients,
-            queued,
-        }
-    }
-}
-
-/// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
-/// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
-fn is_load_representative(env: &Env, data: &Data) -> bool {
-    let awaits_data = env.role == (Role::Replica { link_up: false }) && data.key_count() == 0;
-    !data.snapshots().is_running() && !awaits_data
-}
-
-/// Returns the number of clients active during `within`, and the number waiting for a shard. Both are extrapolated
-/// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
-fn count_clients(env: &Env, clients: &ClientTable, within: Duration) -> (f64, f64) {
-    let stride = 1 + env.shared.of(env.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
-    let since_ms = env.now_ms.saturating_sub(within.as_millis() as u64);
-    let (mut in_use, mut queued) = (0, 0);
-    for Connection { client, .. } in clients.sample(stride) {
-        let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]
-            .into_iter()
-            .any(|reason| client.paused_by.has(reason));
-        if (waits || !client.output.replies.is_empty()) && !client.paused_by.has(PauseReason::OUTPUT) {
-            queued += stride;
-        } else if client.traffic.active_ms >= since_ms {
-            in_use += stride;
-        }
-    }
-    ((in_use + queued) as f64, queued as f64)
-}
-
-fn time_in_run_queue(schedstat: &File) -> Option<Duration> {
-    let mut text = [0; 64];
-    let len = schedstat.read_at(&mut text, 0).ok()?;
-    str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
-}
 
 struct Driver {
     core: Rc<Core<Shard>>,
@@ -168,7 +66,7 @@ struct Driver {
 
 /// Starts the balancing task unless it is running. A node that has only ever had one shard does not run it.
 pub fn start(core: &Rc<Core<Shard>>) {
-    if !core.with(|shard, _| std::mem::replace(&mut shard.balancing.is_started, true)) {
+    if !core.with(|shard, _| std::mem::replace(&mut shard.coordinator.is_balancing, true)) {
         core.tasks.spawn(follow_load(core.clone()));
     }
 }
@@ -201,7 +99,7 @@ impl Driver {
         if self.core.with(|shard, _| shard.data.is_loading() || shard.env.role == Role::Restoring) {
             return;
         }
-        if self.core.with(|shard, _| shard.pending_shards.is_some()) {
+        if self.core.with(|shard, _| shard.coordinator.pending_shards.is_some()) {
             return self.add_shards().await;
         }
         if self.listening < self.shards() && self.now_ms() >= self.listen_at_ms {
@@ -289,8 +187,8 @@ impl Driver {
     async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
         let measure = |id| {
             ask(&self.core, id, |shard, io| {
-                let load = shard.balancing.measure_load(&shard.env, &shard.clients, &shard.metrics.stats.counters, io);
-                (load, shard.take_heat(), shard.data.transfers())
+                let load = shard.load_meter.measure(&shard.env, &shard.clients, &shard.metrics.stats.counters, io);
+                (load, shard.metrics.take_heat(), shard.data.transfers())
             })
         };
         let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
@@ -375,16 +273,8 @@ impl Driver {
         self.report(text, outcome.is_ok());
     }
 
-    /// Records an outcome for INFO and the log. A repeated postponement is logged only once.
     fn report(&self, text: String, is_done: bool) {
-        self.core.with(|shard, _| {
-            let info = &mut shard.balancing.info;
-            *if is_done { &mut info.changes } else { &mut info.postponed } += 1;
-            if is_done || text != info.last {
-                info!("Rebalancing from {text}");
-            }
-            info.last = text;
-        });
+        self.core.with(|shard, _| shard.coordinator.record_outcome(text, is_done));
     }
 
     /// Evens out connection counts, so that the next sample reflects the new number of shards.
@@ -432,4 +322,11 @@ impl Driver {
         on_all(&self.core, |shard, io| shard.moves.shuffle(&shard.env, &mut shard.clients, &mut shard.fairness, io))
             .await;
     }
+}
+
+/// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
+/// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
+fn is_load_representative(env: &Env, data: &Data) -> bool {
+    let awaits_data = env.role == (Role::Replica { link_up: false }) && data.key_count() == 0;
+    !data.snapshots().is_running() && !awaits_data
 }
