@@ -437,3 +437,24 @@ impl Client {
         self.session = Session { modes: self.session.modes, ..Session::new(users) };
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// Returns an unrestricted client without a real socket.
+    pub(crate) fn client(index: u32) -> Client {
+        let ends = Endpoints { peer: None, local: None };
+        Client::new(index.into(), SocketId { index, generation: 0 }, ends, None, Session::internal(), 0)
+    }
+
+    #[test]
+    fn a_dropped_reply_leaves_earlier_replies() {
+        let mut client = client(0);
+        client.output.ready.buf.extend_from_slice(b"+first\r\n");
+        let start = client.reply_start();
+        client.output.ready.buf.extend_from_slice(b"+second\r\n");
+        client.drop_reply(start);
+        assert_eq!(client.output_bytes(), b"+first\r\n".len());
+    }
+}

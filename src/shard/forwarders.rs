@@ -157,4 +157,55 @@ impl Shard {
     pub(super) fn redirect_error(&self, client: &Client, flags: Flags) -> Option<Error> {
         redirect::redirect_error(&self.env, self.replication.primary.as_ref(), client, flags)
     }
+
+    #[deprecated(note = "use self.authorizer().authorize(io, client, id, args)")]
+    pub(super) fn authorize(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+    ) -> Outcome {
+        self.authorizer().authorize(io, client, id, args)
+    }
+
+    #[deprecated(note = "use self.authorizer().authorize_in_block(io, client, id, args, database)")]
+    pub(super) fn authorize_in_block(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        database: usize,
+    ) -> Outcome {
+        self.authorizer().authorize_in_block(io, client, id, args, database)
+    }
+
+    #[deprecated(note = "use self.authorizer().deny(io, client, denial, context)")]
+    pub(super) fn deny(
+        &mut self,
+        io: Option<&mut ShardIo>,
+        client: &Client,
+        denial: Denial,
+        context: crate::acl::log::Context,
+    ) {
+        self.authorizer().deny(io, client, denial, context)
+    }
+
+    #[deprecated(note = "use acl::client_line(&self.env, &self.pubsub.registry, io, client)")]
+    pub(super) fn client_line(&self, io: Option<&mut ShardIo>, client: &Client) -> String {
+        acl::client_line(&self.env, &self.pubsub.registry, io, client)
+    }
+
+    #[deprecated(note = "use self.pauses.begin_pending(); self.apply_holds()")]
+    pub(super) fn begin_pending_pause(&mut self) {
+        self.pauses.begin_pending();
+        self.apply_holds()
+    }
+
+    #[deprecated(note = "use self.pauses.end_pending(); self.apply_holds()")]
+    pub(super) fn end_pending_pause(&mut self) {
+        self.pauses.end_pending();
+        self.apply_holds()
+    }
 }

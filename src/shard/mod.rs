@@ -1,6 +1,14 @@
 //! A shard: one part of the keyspace, its client connections, and the path of a command through both.
 //!
-//! [`Shard`] holds these components and passes events between them. Start reading at `dispatch.rs`.
+//! [`Shard`] holds the parts and passes events between them. Each part owns its state and is lent what else it needs.
+//! To follow a command, start at `pipeline/mod.rs`.
+//!
+//! One tick (`impl Service for Shard`, below):
+//! 1. `begin_tick` reads the clock, and resumes the clients and batches that waited for this tick.
+//! 2. `on_event` and `on_message` handle socket events and messages from other executors. Most commands run here.
+//! 3. `end_tick` gives heavy clients their slice, finishes deferred work and closes the tick's log batch. Only then
+//!    does it send replies, publications and batches.
+//! 4. `after_tasks` closes the log batch of any writes that tasks have made.
 //!
 //! Invariants
 //! - Replies are sent in command order. One connection's commands on one key take effect in the order sent.
@@ -10,8 +18,8 @@
 //! - A client's memory is bounded: its input by `client-query-buffer-limit`, its output by
 //!   `client-output-buffer-limit`.
 //!
-//! Knows the command table, the keyspace and the runtime's interface, but never another shard's data. Commands that
-//! query several shards go through [`fanout`].
+//! Knows the command table, the keyspace and the runtime's interface, but never another shard's data. Everything that
+//! involves another shard goes through [`mesh`].
 
 mod clients;
 pub mod cluster;
@@ -32,11 +40,10 @@ pub(crate) mod simulator;
 mod transactions;
 mod watchdog;
 
-use std::any::Any;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use slab::Slab;
+use tracing::{error, warn};
 
 pub use clients::in_process::{InProcess, OpenNode};
 pub use clients::listeners;
@@ -49,13 +56,18 @@ pub use pipeline::call::Route;
 pub use replication::{barrier, control, orders, replay, role};
 pub use shared::Shared;
 
+use self::clients::{accepting, in_process, output};
+use self::mesh::backpressure;
+use self::transactions::ready_keys::Serving;
 use crate::base::clock;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
-use crate::runtime::{Core, Event, ExecutorId, Io, Service, SocketId, task};
-use crate::session::client::Connection;
+use crate::net::tls;
+use crate::runtime::{Core, Event, ExecutorId, Io, Service, SocketId};
+use crate::session::client::{Connection, PauseReason};
 use crate::session::table::ClientTable;
 use crate::slots::SlotMap;
+use crate::types::lazy_free;
 
 pub type ShardIo = Io<Message>;
 
@@ -64,28 +76,36 @@ pub struct Shard {
     gates: pipeline::admission::Gates,
     stop: bool,
 
-    // Components
-    dispatch: pipeline::dispatch::Dispatch,
+    // Parts
+    /// Routes and limits of the command pipeline.
+    dispatch: pipeline::Dispatch,
+    /// The keyspace, with expiry, eviction, the write log and snapshots.
     data: data::Data,
+    /// Locks, check-outs, MULTI, WATCH and blocked clients.
     transactions: transactions::Transactions,
     scripts: scripts::Scripts,
     clients: ClientTable,
+    /// Time slices for heavy clients.
     fairness: pipeline::fairness::Fairness,
+    /// ACL users and the ACL log.
     access: pipeline::admission::acl::Access,
+    /// Clients that are moving to another shard.
     moves: rebalance::client_moves::Moves,
     pauses: clients::pauses::Pauses,
     pubsub: push::pubsub::PubSub,
+    /// Client-side caching (CLIENT TRACKING).
     caching: push::tracking::Caching,
     monitors: push::monitor::Monitors,
+    /// Connections that MIGRATE keeps open.
     migrate_pool: server::MigratePool,
     replication: replication::Replication,
     cluster: cluster::ClusterPart,
     metrics: pipeline::metrics::Metrics,
 
     // Work in progress with other shards
+    /// Commands on their way to or from other shards.
     batches: mesh::batches::Batches,
-    /// Tasks waiting for a [`Message::Answer`].
-    questions: Slab<task::Sender<Box<dyn Any + Send>>>,
+    questions: mesh::tasks::Questions,
     slot_moves: rebalance::slot_moves::SlotMoves,
     load_meter: rebalance::load_meter::LoadMeter,
     coordinator: rebalance::coordinator::Coordinator,
@@ -108,27 +128,131 @@ fn attach_executor(core: &Rc<Core<Shard>>) {
     core.with(|shard, _| shard.env.core = Rc::downgrade(core));
 }
 
+/// One tick, in the order in which the executor calls these methods.
 impl Service for Shard {
     type Message = Message;
 
     fn begin_tick(&mut self, io: &mut ShardIo) {
-        self.begin_tick();
+        self.read_clock();
         self.resume_waiting(io);
     }
 
-    #[inline]
     fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
-        self.on_event(io, event);
+        self.invalidator().receive(io);
+        match event {
+            _ if self.migrate_pool.owns(&event) => self.migrate_pool.on_event(io, event),
+            Event::Received { socket, data } => self.on_received(io, socket, data),
+            Event::SentPart { socket, bytes, held } => {
+                self.metrics.stats.counters.net_output_bytes += bytes as u64;
+                output::on_sent_part(&mut self.clients, self.env.now_ms, socket, bytes, held);
+            }
+            Event::Sent { socket, buffer, bytes } => {
+                self.metrics.stats.counters.net_output_bytes += bytes as u64;
+                output::on_sent(&mut self.clients, self.env.now_ms, socket, buffer, bytes);
+            }
+            Event::ReceivedInto { socket, buffer } => self.on_received_into(io, socket, buffer),
+            Event::Stopped { socket } => self.serve(io, socket, |_, _, _| ()),
+            // Commands already received are still executed and answered, as the client may keep reading.
+            Event::Ended { socket, error: None } => {
+                self.serve(io, socket, |_, _, connection| connection.input.ended = true)
+            }
+            Event::Ended { socket, error: Some(error) } if tls::is_failure(&error) => self.fail_tls(io, socket, error),
+            Event::Ended { socket, error: Some(_) } | Event::SendFailed { socket, .. } => {
+                self.run_last_turn(io, socket);
+                self.close(io, socket);
+            }
+            Event::Accepted { listener, fd } => {
+                let (users, counters) = (&self.access.users, &mut self.metrics.stats.counters);
+                if let Some(arrival) = accepting::accept(&self.env, users, counters, io, listener, fd) {
+                    self.on_arrival(io, arrival);
+                }
+            }
+            Event::AcceptFailed { error, .. } => {
+                warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");
+            }
+            Event::Connected { socket, .. } => self.on_handshake_done(io, socket),
+            Event::Readable { token: in_process::SIGNAL_TOKEN } => {
+                let (users, counters) = (&self.access.users, &mut self.metrics.stats.counters);
+                for arrival in in_process::accept(&self.env, users, counters, io) {
+                    self.on_arrival(io, arrival);
+                }
+            }
+            Event::Readable { .. } => self.migrate_pool.on_event(io, event),
+        }
     }
 
-    #[inline]
     fn on_message(&mut self, io: &mut ShardIo, from: ExecutorId, message: Message) {
-        self.on_message(io, from, message);
+        self.invalidator().receive(io);
+        match message {
+            Message::Requests(batch) => self.on_requests(io, from, batch),
+            Message::Replies(batch) => self.deliver_replies(io, batch),
+            Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
+            Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
+            Message::CheckIn(checkout) => self.on_check_in(io, checkout),
+            Message::Publications(batch) => self.publisher().on_publications(io, from, batch),
+            Message::Published(batch) => self.pubsub.on_published(&self.env, &mut self.clients, batch),
+            Message::InvalidationsPending => {}
+            Message::ReadyKey(offer) => self.take_turn(io, Serving::of(offer)),
+            Message::ReadyKeyBack(offer) => self.on_ready_key_back(io, *offer),
+            Message::Connection(arrival) => self.on_arrival(io, *arrival),
+            Message::MovedClient(moved) => self.on_moved_client(io, *moved),
+            Message::Notice(notice) => self.on_notice(io, from, *notice),
+            Message::Question(job) => job(self, io),
+            Message::Answer { token, value } => self.questions.deliver(token, value),
+            Message::Order(order) => self.on_order(io, *order),
+            Message::Apply { bytes } => self.apply(io, &bytes),
+            Message::Log(_) | Message::Handover(_) | Message::Chunk(_) | Message::Control(_) => {
+                error!("A shard received a message meant for the control executor.");
+            }
+            Message::Stop => self.stop_serving(io),
+        }
+        self.run_granted(io);
     }
 
-    #[inline]
+    /// Ends the tick: finishes deferred work, closes the log batch, and sends replies and batches.
     fn end_tick(&mut self, io: &mut ShardIo) {
-        self.end_tick(io);
+        if self.fairness.has_heavy_work(&self.batches) {
+            self.run_heavy_work(io);
+        }
+        if self.gates.memory_limit {
+            self.evictor().share_eviction(io);
+        }
+        if !self.data.keyspace.changes.is_empty() {
+            // Changes made by expiry and eviction outside commands.
+            self.process_key_changes(io, None);
+        }
+        if !lazy_free::is_empty() {
+            self.data.upkeep_mut().free_in_background(&self.env);
+        }
+        if self.data.snapshots.is_running() {
+            self.data.check_snapshot_backlog(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);
+        }
+        if self.cluster.removal.is_running() {
+            self.advance_removal(io);
+        }
+        self.run_granted(io);
+        self.send_own_expiries(io);
+        if self.pubsub.has_deferred() {
+            self.pubsub.flush_all_deferred(&self.env, &mut self.clients);
+        }
+        self.invalidator().end_tick(io);
+        backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
+        self.pubsub.send_pushed(&mut self.clients, io);
+        // Nothing below writes data. A send can leave as soon as it is queued, because a full submission queue is
+        // submitted at once.
+        self.close_log(io);
+        self.flush_clients(io);
+        // Post publications first, so that they reach subscribers before the publisher's later commands run.
+        self.post_publications(io);
+        self.batches.post_all(&mut self.metrics.stats.counters, io);
+        if self.moves.has_pending() {
+            self.advance_moves(io);
+        }
+        debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
+        self.metrics.end_tick();
+        if self.clients.has_runnable() || self.fairness.has_queued() {
+            io.tick_again();
+        }
     }
 
     fn after_tasks(&mut self, io: &mut ShardIo) {
@@ -141,8 +265,8 @@ impl Service for Shard {
 }
 
 impl Shard {
-    /// Creates a shard. It starts serving after [`Shard::set_initial_role`], or once it has [joined](rebalance::add_shards::join) a
-    /// running node.
+    /// Creates a shard. It starts serving after [`Shard::set_initial_role`], or once it has
+    /// [joined](rebalance::add_shards::join) a running node.
     pub fn new(
         id: ExecutorId,
         slots: SlotMap,
@@ -154,7 +278,7 @@ impl Shard {
         let mut shard = Shard {
             gates: Default::default(),
             stop: false,
-            dispatch: pipeline::dispatch::Dispatch::new(&commands, &config),
+            dispatch: pipeline::Dispatch::new(&commands, &config),
             data: data::Data::new(slots.range_of(id), &config, seed),
             transactions: Default::default(),
             scripts: scripts::Scripts::new(shared.scripts.clone(), &config),
@@ -171,7 +295,7 @@ impl Shard {
             cluster: Default::default(),
             metrics: pipeline::metrics::Metrics::new(&shared, &config, commands.count()),
             batches: Default::default(),
-            questions: Slab::new(),
+            questions: Default::default(),
             slot_moves: Default::default(),
             load_meter: Default::default(),
             coordinator: Default::default(),
@@ -194,7 +318,7 @@ impl Shard {
         }
     }
 
-    /// Resizes the components that keep per-shard state.
+    /// Resizes the parts that keep per-shard state.
     fn resize_per_shard_state(&mut self) {
         let shards = self.env.shards();
         self.batches.set_shards(shards);
@@ -210,13 +334,13 @@ impl Shard {
         self.data.configure(&config);
         self.scripts.configure(&config);
         self.metrics.configure(&config);
-        self.configure_access(&config);
+        self.access.configure(&mut self.clients, &self.env.config, &config);
         if let Some(in_process) = &self.env.shared.in_process {
             in_process.set_config(config.clone());
         }
         self.env.config = config;
         self.set_gates();
-        self.enforce_maxmemory();
+        self.evictor().enforce_maxmemory();
     }
 
     /// Runs `f` with mutable access to both a connection and the shard. Returns `None` if the client is gone.
@@ -227,7 +351,26 @@ impl Shard {
         Some(result)
     }
 
-    pub fn begin_tick(&mut self) {
+    /// Resumes the clients and batches that are scheduled for this tick.
+    fn resume_waiting(&mut self, io: &mut ShardIo) {
+        self.fairness.begin_tick(self.env.now_ms, self.fairness.has_heavy_work(&self.batches));
+        let looks_for_stream = self.replication.late_reads.suspend_check(&self.env, io);
+        // A task may have ended a pause.
+        self.resume_after_pause(io);
+        if self.batches.has_held_back() {
+            self.run_held_back(io);
+        }
+        for socket in self.clients.take_runnable() {
+            if let Some(connection) = self.clients.get_mut(socket) {
+                connection.client.paused_by.remove(PauseReason::TURN);
+                self.resume_input(io, socket);
+            }
+        }
+        self.replication.late_reads.set_check(looks_for_stream);
+    }
+
+    /// Sets the time that the following commands see, and starts timing the tick.
+    fn read_clock(&mut self) {
         self.env.now_ms = clock::unix_ms();
         self.metrics.begin_tick();
     }

@@ -9,11 +9,14 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::accepting::{assign_to_shard, is_protected_from};
+use crate::acl::Users;
 use crate::config::Config;
 use crate::net::Endpoints;
+use crate::observe::stats::Counters;
 use crate::runtime::Signal;
 use crate::shard::listeners::LISTENER_IN_PROCESS;
-use crate::shard::{Arrival, Shard, ShardIo};
+use crate::shard::{Arrival, Env, ShardIo};
 
 /// Token of the signal that the first shard watches.
 pub const SIGNAL_TOKEN: u32 = 1;
@@ -77,21 +80,21 @@ impl InProcess {
     }
 }
 
-impl Shard {
-    #[cold]
-    pub(super) fn accept_in_process(&mut self, io: &mut ShardIo) {
-        let Some(in_process) = &self.env.shared.in_process else { return };
-        in_process.signal.take();
-        let waiting = std::mem::take(&mut in_process.state().waiting);
-        for (arrival, open_node) in waiting {
-            let users = &self.access.users;
-            let is_refused = matches!(open_node, OpenNode::Refused { user }
-                if users.allows_anonymous() || users.get(&user).is_some_and(|user| user.takes_any_password()));
-            if self.is_protected_from(&arrival.ends) || is_refused {
-                self.metrics.stats.counters.connections_rejected += 1;
-            } else {
-                self.assign_to_shard(io, arrival);
-            }
+/// Refuses the waiting connections or assigns them to shards. Returns those that this shard is to serve.
+#[cold]
+pub(in crate::shard) fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo) -> Vec<Arrival> {
+    let Some(in_process) = &env.shared.in_process else { return Vec::new() };
+    in_process.signal.take();
+    let waiting = std::mem::take(&mut in_process.state().waiting);
+    let mut own = Vec::new();
+    for (arrival, open_node) in waiting {
+        let is_refused = matches!(open_node, OpenNode::Refused { user }
+            if users.allows_anonymous() || users.get(&user).is_some_and(|user| user.takes_any_password()));
+        if is_protected_from(&env.config, users, &arrival.ends) || is_refused {
+            counters.connections_rejected += 1;
+        } else {
+            own.extend(assign_to_shard(env, io, arrival));
         }
     }
+    own
 }

@@ -1,9 +1,26 @@
-//! Client I/O on one shard: listening, accepting, reading, sending, closing, moving and pausing, plus pub/sub messages
-//! and invalidations. Per-client state is in [`crate::session`].
+//! Client connections on one shard, in the order of their life. Per-client state is in [`crate::session`].
+//!
+//! - `listeners.rs` opens the listening sockets, and `in_process.rs` is the HTTP server's way in.
+//! - `accepting.rs` refuses a connection or assigns it to a shard. `tls.rs` handles its handshake.
+//! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
+//! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses.
+//! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica.
 
-mod connections;
+pub mod accepting;
+mod closing;
 mod handover;
 pub mod in_process;
+mod input;
 pub mod listeners;
+pub mod output;
 pub mod pauses;
 mod tls;
+
+/// What happens to a client after its input or output has been handled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disposition {
+    Keep,
+    Close,
+    /// Hand the connection over to the control executor.
+    HandOver,
+}

@@ -4,8 +4,8 @@ use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::Shard;
 use crate::shard::transactions::Transactions;
+use crate::shard::{Env, Shard};
 
 /// The parameters of a CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +69,37 @@ impl Pauses {
         self.is_paused() || transactions.locks().is_shard_exclusive()
     }
 
+    /// Returns whether a client's command must wait for a pause to end.
+    pub fn applies_to(
+        &self,
+        env: &Env,
+        transactions: &Transactions,
+        client: &Client,
+        id: CommandId,
+        traits: CombinedFlags,
+    ) -> bool {
+        match self.by_client {
+            None if !self.are_writes_held() => false,
+            // The replication stream is never paused.
+            _ if client.session.modes.from_primary => false,
+            // Nothing may overtake commands that were in flight when the pause began.
+            _ if transactions.postponed.has_commands_of(env.id, client.socket) => true,
+            None | Some(Pause { writes_only: true, .. }) => traits.may_propagate(),
+            // The client that ends the pause must get through.
+            Some(_) => !env.commands.full_name(id).starts_with("client|"),
+        }
+    }
+
+    /// Pauses writes while a CLIENT PAUSE waits for running scripts. Follow with [`Shard::apply_holds`].
+    pub fn begin_pending(&mut self) {
+        self.pending += 1;
+    }
+
+    /// Ends the wait of a CLIENT PAUSE that has taken effect or was refused. Follow with [`Shard::apply_holds`].
+    pub fn end_pending(&mut self) {
+        self.pending -= 1;
+    }
+
     /// Makes a client wait until no pause is in force.
     pub fn hold(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::PAUSE);
@@ -80,7 +111,7 @@ impl Shard {
     /// Starts a CLIENT PAUSE on this shard. The data does not change during it.
     pub fn pause(&mut self, pause: Pause) {
         self.pauses.by_client = Some(pause);
-        self.reset_expiry_mode();
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
     }
@@ -88,11 +119,11 @@ impl Shard {
     /// Ends CLIENT PAUSE on this shard.
     pub fn unpause(&mut self) {
         self.pauses.by_client = None;
-        self.reset_expiry_mode();
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
         self.lock_for_removal();
         self.rounds().unpark();
-        self.enforce_maxmemory();
+        self.evictor().enforce_maxmemory();
         for socket in std::mem::take(&mut self.pauses.waiting) {
             self.clients.resume_socket(&self.env.commands, socket, PauseReason::PAUSE);
         }
@@ -104,52 +135,29 @@ impl Shard {
         self.apply_holds();
     }
 
-    /// Pauses writes while a CLIENT PAUSE waits for running scripts.
-    pub fn begin_pending_pause(&mut self) {
-        self.pauses.pending += 1;
-        self.apply_holds();
-    }
-
-    /// Ends the wait of a CLIENT PAUSE that has taken effect or was refused.
-    pub fn end_pending_pause(&mut self) {
-        self.pauses.pending -= 1;
-        self.apply_holds();
-    }
-
-    fn apply_holds(&mut self) {
+    /// Updates the shard after the node's reasons for pausing writes have changed.
+    pub(in crate::shard) fn apply_holds(&mut self) {
         if self.pauses.is_paused() {
-            self.reset_expiry_mode();
+            self.data.reset_expiry_mode(&self.env, &self.pauses);
             self.set_gates();
         } else {
             self.unpause();
         }
     }
+}
 
-    /// Parks the client and returns true if its command must wait for a pause to end. The command is then retried
-    /// later.
-    pub(in crate::shard) fn waits_for_unpause(
-        &mut self,
-        client: &mut Client,
-        id: CommandId,
-        traits: CombinedFlags,
-    ) -> bool {
-        let waits = self.is_command_paused(client, id, traits);
-        if waits {
-            self.pauses.hold(client);
-        }
-        waits
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    fn is_command_paused(&self, client: &Client, id: CommandId, traits: CombinedFlags) -> bool {
-        match self.pauses.by_client {
-            None if !self.pauses.are_writes_held() => false,
-            // The replication stream is never paused.
-            _ if client.session.modes.from_primary => false,
-            // Nothing may overtake commands that were in flight when the pause began.
-            _ if self.transactions.postponed.has_commands_of(self.env.id, client.socket) => true,
-            None | Some(Pause { writes_only: true, .. }) => traits.may_propagate(),
-            // The client that ends the pause must get through.
-            Some(_) => !self.env.commands.full_name(id).starts_with("client|"),
-        }
+    #[test]
+    fn writes_stay_paused_until_the_last_pending_pause_ends() {
+        let mut pauses = Pauses::default();
+        pauses.begin_pending();
+        pauses.begin_pending();
+        pauses.end_pending();
+        assert!(pauses.are_writes_held() && pauses.is_paused_except_for(Hold::Failover));
+        pauses.end_pending();
+        assert!(!pauses.is_paused());
     }
 }

@@ -4,63 +4,59 @@
 use std::fmt::Display;
 use std::io;
 
-use super::connections::REFUSED_PROTECTED;
+use super::accepting::{REFUSED_PROTECTED, is_protected_from};
+use crate::acl::Users;
 use crate::commands::Error;
-use crate::config::TlsUserField;
+use crate::config::{Config, TlsUserField};
 use crate::net::tls;
 use crate::runtime::SocketId;
 use crate::session::{Routing, Session};
 use crate::shard::{Shard, ShardIo};
 
-impl Shard {
-    pub(super) fn begin_handshake(&mut self, io: &mut ShardIo, socket: SocketId) {
-        let context = self
-            .env
-            .config
-            .tls
-            .as_ref()
-            .ok_or_else(|| io::Error::other("TLS is turned off (see 'tls-port' and 'tls-cluster')"));
-        match context.and_then(tls::Context::accept) {
-            Ok(transport) => io.accept_handshake(socket, transport),
-            Err(error) => self.fail_tls(io, socket, error),
+/// Starts the server's side of the TLS handshake on a new connection.
+pub(super) fn begin_handshake(config: &Config, io: &mut ShardIo, socket: SocketId) -> io::Result<()> {
+    let context =
+        config.tls.as_ref().ok_or_else(|| io::Error::other("TLS is turned off (see 'tls-port' and 'tls-cluster')"))?;
+    io.accept_handshake(socket, context.accept()?);
+    Ok(())
+}
+
+/// Returns the user name that `tls-auth-clients-user` selects from a certificate. Among several URIs, prefers the
+/// first that names an enabled user.
+fn user_named_by(config: &Config, users: &Users, certificate: &[u8]) -> Option<Vec<u8>> {
+    match config.tls_auth_clients_user {
+        TlsUserField::Off => None,
+        TlsUserField::CommonName => tls::common_name(certificate),
+        TlsUserField::Uri => {
+            let names = tls::uri_names(certificate);
+            let is_user = |name: &&Vec<u8>| users.get(name).is_some_and(|user| user.is_enabled());
+            names.iter().find(is_user).or(names.first()).cloned()
         }
     }
+}
 
+impl Shard {
     /// Starts receiving the client's commands after its TLS handshake.
-    pub(super) fn on_handshake_done(&mut self, io: &mut ShardIo, socket: SocketId) {
+    pub(in crate::shard) fn on_handshake_done(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.serve(io, socket, |shard, io, connection| {
-            let client = &mut connection.client;
+            let (client, config, users) = (&mut connection.client, &shard.env.config, &shard.access.users);
             client.routing = client.routing.with(Routing::TLS, true);
             // A password that was set during the handshake lifts protected mode, so it must apply to this client.
-            client.session = Session::new(&shard.access.users);
-            if shard.is_protected_from(&client.identity.ends) {
+            client.session = Session::new(users);
+            if is_protected_from(config, users, &client.identity.ends) {
                 shard.metrics.stats.counters.connections_rejected += 1;
                 let text = String::from_utf8_lossy(REFUSED_PROTECTED[1..].trim_ascii_end());
                 shard.clients.end_with_error(&mut shard.metrics.stats, client, &Error::with(text.into_owned()));
-            } else if let Some(user) = io.peer_certificate(socket).and_then(|der| shard.user_named_by(der)) {
+            } else if let Some(user) = io.peer_certificate(socket).and_then(|der| user_named_by(config, users, der)) {
                 // Without such a user the client may still use AUTH.
                 shard.log_in_as(client, &user);
             }
         });
     }
 
-    /// Returns the user name that `tls-auth-clients-user` selects from a certificate. Among several URIs, prefers the
-    /// first that names an enabled user.
-    fn user_named_by(&self, certificate: &[u8]) -> Option<Vec<u8>> {
-        match self.env.config.tls_auth_clients_user {
-            TlsUserField::Off => None,
-            TlsUserField::CommonName => tls::common_name(certificate),
-            TlsUserField::Uri => {
-                let names = tls::uri_names(certificate);
-                let is_user = |name: &&Vec<u8>| self.access.users.get(name).is_some_and(|user| user.is_enabled());
-                names.iter().find(is_user).or(names.first()).cloned()
-            }
-        }
-    }
-
     /// Logs the reason and closes the connection.
     #[cold]
-    pub(super) fn fail_tls(&mut self, io: &mut ShardIo, socket: SocketId, reason: impl Display) {
+    pub(in crate::shard) fn fail_tls(&mut self, io: &mut ShardIo, socket: SocketId, reason: impl Display) {
         tls::log_failure(self.clients.get(socket).and_then(|client| client.identity.ends.peer), reason);
         self.close(io, socket);
     }

@@ -13,7 +13,7 @@ use super::route::{Demand, Presence, Redirect, Served, View, moves_keys};
 use super::{ClusterPart, is_bus_behind};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Error, Flags, Outcome, sort};
+use crate::commands::{Error, Flags, Outcome, sort};
 use crate::resp::Args;
 use crate::session::Routing;
 use crate::session::batch::{Batch, Origin};
@@ -21,8 +21,7 @@ use crate::session::client::{Client, PauseReason};
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks;
 use crate::shard::pipeline::call::Call;
-use crate::shard::pipeline::dispatch::Step;
-use crate::shard::pipeline::lookahead::Known;
+use crate::shard::pipeline::{Request, Step};
 use crate::shard::role::Role;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::slots::{SlotSet, slot_of};
@@ -55,19 +54,17 @@ impl Shard {
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-        known: Known,
+        request: &Request<'_>,
     ) -> Step {
+        let Request { command, known, .. } = *request;
         client.begin_routing();
         let is_served = known.slot.is_some_and(|slot| self.cluster.view.serves_all(slot) && !self.gates.guarded);
-        let step = if !is_served && let Some(step) = self.route(io, client, id, command, args, known) {
+        let step = if !is_served && let Some(step) = self.route(io, client, request) {
             step
         } else if self.gates.any_rare() {
-            self.execute_gated(io, client, id, command, args, known)
+            self.execute_gated(io, client, request)
         } else {
-            self.execute_command(io, client, id, command, args, known)
+            self.execute_command(io, client, request)
         };
         if client.session.asking && !matches!(step, Step::Wait) && command.name != "asking" {
             client.session.end_asking();
@@ -77,15 +74,8 @@ impl Shard {
 
     /// Redirects or delays a command. Returns `None` if it may run.
     #[inline(never)]
-    fn route(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-        known: Known,
-    ) -> Option<Step> {
+    fn route(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Option<Step> {
+        let Request { id, command, args, known } = *request;
         if client.session.modes.from_primary
             || known.slot.is_some_and(|slot| self.cluster.is_replica_read(&self.env, id, slot, client.routing))
         {
@@ -97,7 +87,7 @@ impl Shard {
         };
         let slot = demand.ok().and_then(|demand| demand.slot);
         if !slot.is_some_and(|slot| self.cluster.view.serves_all(slot)) {
-            let (traits, view) = (self.traits(client, id, command, args), &self.cluster.view);
+            let (traits, view) = (request.traits(&self.dispatch, &mut self.scripts, client), &self.cluster.view);
             if let Err(redirect) =
                 demand.and_then(|demand| view.check_route(demand.with(traits), client.routing, &self.env.config))
             {

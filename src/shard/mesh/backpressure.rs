@@ -1,18 +1,54 @@
 //! Backpressure between shards: pauses clients while an outbox is full, and makes other shards hold back the commands
 //! of a client that is not reading its replies.
 
+use super::batches::Batches;
 use crate::session::client::{Client, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
+use crate::shard::cluster::is_bus_behind;
+use crate::shard::data::Data;
 use crate::shard::limits::{OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Notice, ShardIo, post_notice};
 
 /// Pauses a client that sends to other shards if an outbox is full or too many of its replies are outstanding.
-pub fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo, client: &mut Client) {
+pub(in crate::shard) fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo, client: &mut Client) {
     if !client.paused_by.has(PauseReason::OUTBOX) && is_outbox_full(env, io) {
         clients.throttle(client);
     }
     client.limit_replies();
+}
+
+/// Resumes throttled clients and held-back batches once the outboxes, the cluster bus and the log have caught up.
+#[inline]
+pub(in crate::shard) fn release(
+    env: &Env,
+    gates: &mut Gates,
+    data: &mut Data,
+    batches: &Batches,
+    clients: &mut ClientTable,
+    io: &mut ShardIo,
+) {
+    if !clients.has_throttled() && !batches.has_held_back() && !gates.log_backpressure {
+        return;
+    }
+    if (0..env.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || is_bus_behind(*gates, io) {
+        // No event signals that the outbox has drained, so poll.
+        io.poll_soon();
+        return;
+    }
+    if data.is_log_behind(env, gates) {
+        return;
+    }
+    // Eviction schedules its own ticks.
+    if batches.has_held_back() && (!gates.full || gates.paused) {
+        if batches.may_answer_held_back(io) { io.tick_again() } else { io.poll_soon() }
+    }
+    if gates.moving {
+        return;
+    }
+    for socket in clients.take_throttled() {
+        clients.resume_socket(&env.commands, socket, PauseReason::OUTBOX);
+    }
 }
 
 pub(super) fn is_outbox_full(env: &Env, io: &ShardIo) -> bool {
@@ -21,14 +57,14 @@ pub(super) fn is_outbox_full(env: &Env, io: &ShardIo) -> bool {
 
 /// Returns whether remote commands may run, which requires room for their keyspace events and log entries.
 #[inline]
-pub fn may_run_remote_commands(env: &Env, gates: &Gates, io: &ShardIo) -> bool {
+pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &ShardIo) -> bool {
     let publishes = env.config.notify_keyspace_events.any();
     !(gates.log_backpressure || publishes && is_outbox_full(env, io))
 }
 
 /// Asks other shards to hold or resume a client's commands, depending on its unread output.
 #[cold]
-pub fn regulate_remote_commands(env: &Env, io: &mut ShardIo, client: &mut Client) {
+pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, client: &mut Client) {
     let unread = client.output.ready.len() + client.output.sending_bytes;
     let kept = if !client.paused_by.has(PauseReason::OUTPUT) || client.output.replies.is_empty() {
         HeldBackOn::Nowhere

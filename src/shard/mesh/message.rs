@@ -1,13 +1,15 @@
-//! The messages that executors send each other, and their dispatch on a shard.
+//! The messages that executors send each other, and the handling of notices. `shard/mod.rs` handles the other messages.
 //!
 //! Messages between two executors arrive in the order in which they were sent.
+//!
+//! This is not a complete list of what one shard asks of another: [`Message::Question`] carries any closure. See
+//! [`mesh`](super) for when each is used.
 
 use std::any::Any;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tracing::error;
 
 use crate::acl::Denial;
 use crate::base::memory;
@@ -21,6 +23,7 @@ use crate::session::batch::Batch;
 use crate::shard::cluster::BusMessages;
 use crate::shard::control::Control;
 use crate::shard::orders::Order;
+use crate::shard::pipeline::admission::acl::client_line;
 use crate::shard::push::pubsub::Publications;
 use crate::shard::push::tracking::FlushId;
 use crate::shard::rebalance::client_moves::MovedClient;
@@ -66,7 +69,7 @@ pub enum Message {
     InvalidationsPending,
     /// A notification that needs no answer.
     Notice(Box<Notice>),
-    /// A question from an administrative task such as INFO. See [`fanout`](super::tasks).
+    /// A closure from a task, such as the task of INFO, to run on the receiver. See [`tasks`](super::tasks).
     Question(Job),
     /// The answer to a question. The token identifies the waiting task.
     Answer { token: usize, value: Box<dyn Any + Send> },
@@ -121,7 +124,7 @@ pub enum Notice {
     LockIsBusy(Ticket, ScriptKind),
     /// A long script has ended, or has passed `busy-reply-threshold`.
     LongScriptsChanged,
-    /// The ACL denials of a script run by this client of the receiver, for ACL LOG.
+    /// The ACL denials of a script run by this client of the receiver, for ACL LOG. The client may have disconnected.
     ScriptDenials(SocketId, Vec<Denial>),
     /// This transaction of the receiver waits for a lock held by a busy script, and cannot be refused.
     TransactionIsStuck(usize, ScriptKind),
@@ -201,75 +204,68 @@ pub struct Arrival {
 }
 
 impl Shard {
-    pub fn on_message(&mut self, io: &mut ShardIo, from: usize, message: Message) {
-        self.receive_invalidations(io);
-        match message {
-            Message::Requests(batch) => self.on_requests(io, from, batch),
-            Message::Replies(batch) => self.deliver_replies(io, batch),
-            Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
-            Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
-            Message::CheckIn(checkout) => self.on_check_in(io, checkout),
-            Message::Publications(batch) => self.on_publications(io, from, batch),
-            Message::Published(batch) => self.on_published(batch),
-            Message::InvalidationsPending => {}
-            Message::ReadyKey(offer) => self.take_turn(io, Serving::of(offer)),
-            Message::ReadyKeyBack(offer) => self.on_ready_key_back(io, *offer),
-            Message::Connection(arrival) => self.on_arrival(io, *arrival),
-            Message::MovedClient(moved) => self.on_moved_client(io, *moved),
-            Message::Notice(notice) => self.on_notice(io, from, *notice),
-            Message::Question(job) => job(self, io),
-            Message::Answer { token, value } => self.on_answer(token, value),
-            Message::Order(order) => self.on_order(io, *order),
-            Message::Apply { bytes } => self.apply(io, &bytes),
-            Message::Log(_) | Message::Handover(_) | Message::Chunk(_) | Message::Control(_) => {
-                error!("A shard received a message meant for the control executor.");
-            }
-            Message::Stop => self.stop_serving(io),
-        }
-        self.run_granted(io);
-    }
-
-    fn on_notice(&mut self, io: &mut ShardIo, from: ExecutorId, notice: Notice) {
+    /// Handles a notice from a shard, which may be this one.
+    pub(in crate::shard) fn on_notice(&mut self, io: &mut ShardIo, from: ExecutorId, notice: Notice) {
         let tracker = |socket| Tracker { shard: from, socket };
         match notice {
             Notice::CancelCheckOut { transaction } => self.cancel_check_out(io, from, transaction),
             Notice::LockIsBusy(ticket, kind) => self.transactions.locks.mark_busy(ticket, kind),
             Notice::LongScriptsChanged => self.on_long_scripts_changed(io),
-            Notice::ScriptDenials(socket, denials) => self.on_script_denials(io, socket, denials),
+            Notice::ScriptDenials(socket, denials) => {
+                let client = self
+                    .clients
+                    .get(socket)
+                    .map(|client| client_line(&self.env, &self.pubsub.registry, Some(io), client));
+                self.access.log_script_denials(&self.env.config, denials, &client.unwrap_or_default());
+            }
             Notice::TransactionIsStuck(transaction, kind) => self.on_stuck(io, transaction, kind),
             Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),
-            Notice::Blocked(wishes) => self.register_waiter(wishes),
+            Notice::Blocked(requests) => self.register_waiter(requests),
             Notice::Unblocked(waiter) => self.remove_waiter(waiter),
             Notice::SecondKeyWanted(serving, checkout) => self.hand_out_second_key(io, from, serving, checkout),
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),
             Notice::StopsReading(socket) => self.batches.hold_commands_of((from, socket)),
             Notice::ReadsAgain(socket) => self.batches.release_commands_of((from, socket)),
-            Notice::Subscriptions { kind, names, change } => self.on_subscription_change(from, kind, &names, change),
+            Notice::Subscriptions { kind, names, change } => {
+                self.pubsub.on_subscription_change(&self.env, from, kind, &names, change)
+            }
             Notice::BusMessagesDelivered(messages) => drop(messages),
-            Notice::Monitors(count) => self.set_monitor_count(from, count),
-            Notice::MonitorLine(line) => self.show_to_monitors(&line),
-            Notice::KeysRead { keys, reader } => self.remember_keys(&keys, reader),
-            Notice::TracksPrefixes(socket, settings) => self.add_prefixes(tracker(socket), &settings),
-            Notice::UntracksPrefixes(socket, settings) => self.remove_prefixes(tracker(socket), &settings),
-            Notice::RedirectLost(socket) => self.on_redirect_lost(socket),
-            Notice::Flushed(flush) => self.on_flush(flush),
-            Notice::OwnExpiry { name, at_ms } => self.note_own_expiry(name, at_ms),
-            Notice::Evict => self.enforce_maxmemory(),
+            Notice::Monitors(count) => {
+                self.monitors.set_count(from, count);
+                self.set_gates();
+            }
+            Notice::MonitorLine(line) => self.monitors.show(&self.env, &mut self.clients, &mut self.pubsub, &line),
+            Notice::KeysRead { keys, reader } => {
+                self.caching.remember_keys(&keys, reader);
+                self.on_tracking_table_grown();
+            }
+            Notice::TracksPrefixes(socket, settings) => {
+                self.caching.add_prefixes(tracker(socket), &settings);
+                self.set_gates();
+            }
+            Notice::UntracksPrefixes(socket, settings) => {
+                self.caching.remove_prefixes(tracker(socket), &settings);
+                self.set_gates();
+            }
+            Notice::RedirectLost(socket) => self.invalidator().on_redirect_lost(socket),
+            Notice::Flushed(flush) => self.invalidator().on_flush(flush),
+            Notice::OwnExpiry { name, at_ms } => self.data.own_expiries_mut().note(name, at_ms),
+            Notice::Evict => self.evictor().enforce_maxmemory(),
             Notice::ReleaseMemory => memory::release(),
         }
     }
 
     /// Sends a notice to a shard. A notice to this shard is handled at once.
-    pub(in crate::shard) fn notify(&mut self, io: &mut ShardIo, core: ExecutorId, notice: Notice) {
-        if core == self.env.id {
-            self.on_notice(io, core, notice);
+    pub(in crate::shard) fn notify(&mut self, io: &mut ShardIo, shard: ExecutorId, notice: Notice) {
+        if shard == self.env.id {
+            self.on_notice(io, shard, notice);
         } else {
-            post_notice(io, core, notice);
+            post_notice(io, shard, notice);
         }
     }
 
     /// Sends a notice to every shard, including this one.
     pub(in crate::shard) fn notify_all(&mut self, io: &mut ShardIo, notice: impl Fn() -> Notice) {
-        (0..self.env.shards()).for_each(|core| self.notify(io, core, notice()));
+        (0..self.env.shards()).for_each(|shard| self.notify(io, shard, notice()));
     }
 }

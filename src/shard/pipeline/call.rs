@@ -1,10 +1,11 @@
 //! A data command that is about to run, and how it is routed to a shard.
 
 use crate::commands::lookup::{CommandId, Commands};
-use crate::commands::{Command, Ctx, Flags, Outcome, keys};
+use crate::commands::{Command, Ctx, Flags, Handler, Outcome, keys};
 use crate::keyspace::KeyHash;
 use crate::resp::{Args, Proto};
 use crate::session::Routing;
+use crate::session::batch::{Origin, Request};
 use crate::session::client::Client;
 
 /// A data command about to run.
@@ -46,6 +47,27 @@ impl Call {
             visiting: false,
             blocks: false,
         }
+    }
+
+    /// Builds the call for a batched request. Returns `None` if it is not a data command, which never happens in a
+    /// batch.
+    #[inline]
+    pub fn of_request(commands: &Commands, request: &Request, visiting: bool) -> Option<Call> {
+        let Handler::Data(handler) = commands.get(request.command).handler else { return None };
+        let Origin { database, proto, touches, tracks, from_primary: applied, routing, .. } = request.origin;
+        Some(Call {
+            id: request.command,
+            handler,
+            database: usize::from(database),
+            proto,
+            touches,
+            tracks,
+            applied,
+            routing,
+            hash: request.hash,
+            visiting,
+            blocks: false,
+        })
     }
 }
 

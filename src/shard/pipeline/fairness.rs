@@ -13,10 +13,12 @@
 
 use std::collections::VecDeque;
 
+use super::metrics::Metrics;
 use crate::base::clock;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
+use crate::shard::mesh::batches::Batches;
 use crate::shard::{Shard, ShardIo};
 
 /// Number of waiting heavy clients and batches at which they get as much time as all other work. Fewer get
@@ -86,6 +88,39 @@ impl Fairness {
         self.gathers_replies && client.is_heavy()
     }
 
+    /// Decides whether new input from an unpaused client runs now or waits for a slice.
+    #[inline]
+    pub fn schedule_input(&mut self, batches: &Batches, now_ms: u64, client: &mut Client) {
+        if !client.output.queued && client.output.replies.is_empty() {
+            client.traffic.usage.begin_burst();
+        }
+        if !client.is_heavy() {
+            self.note_light_client();
+        } else if !self.may_run_heavy(batches, now_ms) {
+            self.enqueue(client);
+        }
+    }
+
+    /// Whether heavy work that arrives now need not wait for the end of the tick.
+    pub fn may_run_heavy(&self, batches: &Batches, now_ms: u64) -> bool {
+        self.has_slice_left() && !self.has_heavy_work(batches) && !self.has_light_clients(now_ms)
+    }
+
+    #[inline]
+    pub fn has_heavy_work(&self, batches: &Batches) -> bool {
+        self.has_queued() || batches.has_held_back()
+    }
+
+    /// Returns the deadline, in clock ticks, for heavy work that starts with the current command.
+    pub fn slice_end(&self, metrics: &Metrics) -> u64 {
+        metrics.ticks_from_command(self.slice_ns)
+    }
+
+    #[inline]
+    pub fn has_slice_left(&self) -> bool {
+        self.slice_ns > 0
+    }
+
     /// Makes a client wait for a slice. The client whose turn it is keeps its place.
     pub fn enqueue(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::SLICE);
@@ -107,34 +142,6 @@ impl Fairness {
 }
 
 impl Shard {
-    /// Decides whether new input from an unpaused client runs now or waits for a slice.
-    #[inline]
-    pub(in crate::shard) fn schedule_input(&mut self, client: &mut Client) {
-        if !client.output.queued && client.output.replies.is_empty() {
-            client.traffic.usage.begin_burst();
-        }
-        if !client.is_heavy() {
-            self.fairness.note_light_client();
-        } else if !self.may_run_heavy() {
-            self.fairness.enqueue(client);
-        }
-    }
-
-    /// Whether heavy work that arrives now need not wait for the end of the tick.
-    pub(in crate::shard) fn may_run_heavy(&self) -> bool {
-        self.has_slice_left() && !self.has_heavy_work() && !self.fairness.has_light_clients(self.env.now_ms)
-    }
-
-    #[inline]
-    pub(in crate::shard) fn has_heavy_work(&self) -> bool {
-        self.fairness.has_queued() || self.batches.has_held_back()
-    }
-
-    /// Returns the deadline, in clock ticks, for heavy work that starts with the current command.
-    pub(in crate::shard) fn slice_end(&self) -> u64 {
-        self.metrics.ticks_from_command(self.fairness.slice_ns)
-    }
-
     /// Gives the rest of the tick's slice to waiting heavy work.
     pub(in crate::shard) fn run_heavy_work(&mut self, io: &mut ShardIo) {
         let fairness = &mut self.fairness;
@@ -153,7 +160,7 @@ impl Shard {
             self.run_queued_clients(io);
             self.run_heavy_batches(io);
             self.metrics.stats.counters.heavy_slices += u64::from(self.fairness.slice_ns < slice_ns);
-            let is_cut_short = !self.has_slice_left() && self.has_heavy_work();
+            let is_cut_short = !self.fairness.has_slice_left() && self.fairness.has_heavy_work(&self.batches);
             self.fairness.waiting_since = is_cut_short.then(clock::ticks);
         }
         let fairness = &mut self.fairness;
@@ -178,12 +185,8 @@ impl Shard {
         });
     }
 
-    pub(in crate::shard) fn has_slice_left(&self) -> bool {
-        self.fairness.slice_ns > 0
-    }
-
     fn run_queued_clients(&mut self, io: &mut ShardIo) {
-        while self.has_slice_left()
+        while self.fairness.has_slice_left()
             && let Some(&socket) = self.fairness.run_queue.front()
         {
             let began = clock::ticks();
@@ -200,5 +203,34 @@ impl Shard {
                 fairness.run_queue.extend(has_more.then_some(socket));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::client::tests::client;
+
+    #[test]
+    fn heavy_work_waits_while_light_clients_are_recent() {
+        let (mut fairness, batches) = (Fairness::default(), Batches::default());
+        let now_ms = 10 * LIGHT_CLIENTS_SEEN_MS;
+        fairness.begin_tick(now_ms, false);
+        assert!(fairness.may_run_heavy(&batches, now_ms));
+        fairness.schedule_input(&batches, now_ms, &mut client(0));
+        fairness.begin_tick(now_ms, false);
+        assert!(!fairness.may_run_heavy(&batches, now_ms));
+        assert!(fairness.may_run_heavy(&batches, now_ms + LIGHT_CLIENTS_SEEN_MS));
+    }
+
+    #[test]
+    fn the_first_client_keeps_its_place_until_it_leaves() {
+        let (mut fairness, mut first, mut second) = (Fairness::default(), client(0), client(1));
+        fairness.enqueue(&mut first);
+        fairness.enqueue(&mut second);
+        fairness.enqueue(&mut first);
+        assert!(fairness.is_next(first.socket));
+        fairness.dequeue(&mut first);
+        assert!(fairness.is_next(second.socket) && !first.paused_by.any());
     }
 }

@@ -6,12 +6,13 @@
 //!   parser.
 //! - Parsing ahead has no side effects. Commands that were parsed but not executed are parsed again later.
 
+use super::Dispatch;
 use super::call::Route;
 use crate::commands::lookup::CommandId;
-use crate::keyspace::KeyHash;
+use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::shard::Shard;
+use crate::shard::Env;
 use crate::slots;
 
 /// Commands parsed at once: enough to overlap the misses, few enough that their cache lines stay in L1.
@@ -46,6 +47,40 @@ pub struct Lookahead {
 }
 
 impl Lookahead {
+    /// Parses complete commands from the front of `bytes`, and prefetches the keys that this shard owns.
+    pub(super) fn read(
+        &mut self,
+        env: &Env,
+        dispatch: &Dispatch,
+        keyspace: &Keyspace,
+        database: usize,
+        bytes: &[u8],
+        limits: &Limits,
+    ) {
+        self.clear();
+        self.parse(bytes, limits);
+        self.hashes.clear();
+        for command in &mut self.commands[..self.count] {
+            let args = command.parser.args(&bytes[command.start..]);
+            let Some(id) = env.commands.lookup(&args) else { continue };
+            command.known.command = Some(id);
+            if let Route::One(index) = dispatch.route(id)
+                && let Some(key) = args.opt(index.into())
+            {
+                let slot = slots::slot_of(key);
+                command.known.slot = Some(slot);
+                if keyspace.slots().contains(slot) {
+                    let hash = keyspace.hash(key, slot);
+                    command.known.hash = Some(hash);
+                    self.hashes.push(hash);
+                }
+            }
+        }
+        if self.count > 1 {
+            keyspace.prefetch(database, &self.hashes);
+        }
+    }
+
     /// Returns the number of parsed commands.
     pub fn len(&self) -> usize {
         self.count
@@ -88,34 +123,6 @@ impl Lookahead {
                     return;
                 }
             }
-        }
-    }
-}
-
-impl Shard {
-    /// Parses complete commands from the front of `bytes`, and prefetches the keys that this shard owns.
-    pub(in crate::shard) fn read_ahead(&self, ahead: &mut Lookahead, database: usize, bytes: &[u8], limits: &Limits) {
-        ahead.clear();
-        ahead.parse(bytes, limits);
-        ahead.hashes.clear();
-        for command in &mut ahead.commands[..ahead.count] {
-            let args = command.parser.args(&bytes[command.start..]);
-            let Some(id) = self.env.commands.lookup(&args) else { continue };
-            command.known.command = Some(id);
-            if let Route::One(index) = self.dispatch.route(id)
-                && let Some(key) = args.opt(index.into())
-            {
-                let slot = slots::slot_of(key);
-                command.known.slot = Some(slot);
-                if self.data.keyspace.slots().contains(slot) {
-                    let hash = self.data.keyspace.hash(key, slot);
-                    command.known.hash = Some(hash);
-                    ahead.hashes.push(hash);
-                }
-            }
-        }
-        if ahead.count > 1 {
-            self.data.keyspace.prefetch(database, &ahead.hashes);
         }
     }
 }

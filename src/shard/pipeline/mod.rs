@@ -1,8 +1,109 @@
-//! The path of a command from bytes to reply: parse, admit, route, run, reply.
+//! The path of a command from bytes to reply.
+//!
+//! | step | file | job |
+//! |---|---|---|
+//! | parse | `parse.rs` | Cuts a client's input into commands, for one turn. `lookahead.rs` prefetches their keys. |
+//! | admit | `admission/` | Looks the command up, then refuses it, delays it, or passes it on as a [`Request`]. |
+//! | route | `route.rs` | Queues it in MULTI, or sends it to a server handler or to the shard that owns its keys. |
+//! | run | `run.rs` | Runs a data command, described by a [`call::Call`], and the key-change hooks. |
+//! | reply | `reply.rs` | Drops muted replies, and writes the replies of refused commands. |
+//!
+//! `fairness.rs` decides when a heavy client gets its turn, and `metrics.rs` records finished commands. A command for
+//! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`.
 
 pub mod admission;
 pub mod call;
-pub mod dispatch;
-pub mod fairness;
-pub mod lookahead;
+pub(super) mod fairness;
+pub(super) mod lookahead;
 pub mod metrics;
+mod parse;
+mod reply;
+mod route;
+mod run;
+
+use call::Route;
+use lookahead::{Known, Lookahead};
+
+use super::scripts::Scripts;
+use crate::commands::Command;
+use crate::commands::lookup::{CommandId, Commands};
+use crate::commands::traits::CombinedFlags;
+use crate::config::Config;
+use crate::resp::{Args, Out};
+use crate::session::client::Client;
+
+/// A client's command that has been looked up and has the right number of arguments.
+#[derive(Clone, Copy)]
+pub(in crate::shard) struct Request<'a> {
+    pub id: CommandId,
+    pub command: &'a Command,
+    pub args: &'a Args<'a>,
+    pub known: Known,
+}
+
+impl Request<'_> {
+    /// Returns the traits that admission checks. For EXEC, these combine all commands of the block.
+    pub fn traits(&self, dispatch: &Dispatch, scripts: &mut Scripts, client: &Client) -> CombinedFlags {
+        match &client.block.queued {
+            _ if client.session.modes.from_primary => CombinedFlags::default(),
+            Some(multi) if self.id == dispatch.exec_id => multi.traits(),
+            _ => scripts.traits(self.command, self.args),
+        }
+    }
+}
+
+/// The result of dispatching a command.
+pub(in crate::shard) enum Step {
+    Done,
+    /// Queued until EXEC.
+    Queued,
+    /// Cannot run yet, and will be dispatched again from the start.
+    Wait,
+}
+
+/// Per-shard dispatch state.
+pub(in crate::shard) struct Dispatch {
+    /// The route of each command, indexed by id.
+    routes: Vec<Route>,
+    pub exec_id: CommandId,
+    /// Maximum size of one reply, from `client-output-buffer-limit`.
+    pub max_reply_bytes: usize,
+    /// Reusable buffer for commands parsed ahead.
+    lookahead: Option<Box<Lookahead>>,
+    /// When the warning about HTTP requests was last logged.
+    http_logged_ms: u64,
+}
+
+impl Dispatch {
+    pub fn new(commands: &Commands, config: &Config) -> Dispatch {
+        Dispatch {
+            routes: Route::table(commands),
+            exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
+            max_reply_bytes: max_reply_bytes(config),
+            lookahead: None,
+            http_logged_ms: 0,
+        }
+    }
+
+    pub fn configure(&mut self, config: &Config) {
+        self.max_reply_bytes = max_reply_bytes(config);
+    }
+
+    /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
+    pub fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
+        let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
+        reply.len() > self.max_reply_bytes.saturating_sub(before)
+    }
+
+    #[inline]
+    pub fn route(&self, id: CommandId) -> Route {
+        self.routes[id.index()]
+    }
+}
+
+fn max_reply_bytes(config: &Config) -> usize {
+    match config.client_output_buffer_limit.normal.hard_bytes {
+        0 => usize::MAX,
+        bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+    }
+}

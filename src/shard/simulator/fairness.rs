@@ -7,6 +7,7 @@ use super::shards::key;
 use super::world::{Peer, World};
 use crate::base::clock;
 use crate::runtime::Event;
+use crate::runtime::Service;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, LONG_SLICE_NS, OUTPUT_A_TURN_BYTES, SLICE_NS};
 use crate::types::rng::Rng;
 

@@ -18,6 +18,7 @@ use crate::journal::log::LogBatch;
 use crate::keyspace::{Next, Rng};
 use crate::net::Endpoints;
 use crate::observe::digest::key_digest;
+use crate::runtime::Service;
 use crate::runtime::{Core, REPLICATION, SocketId, testing};
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};

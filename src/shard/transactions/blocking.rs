@@ -318,7 +318,7 @@ impl Shard {
 
     /// Ends the waits and the pause whose deadlines have passed.
     fn time_out(&mut self, io: &mut ShardIo, alarm_ms: u64) {
-        self.begin_tick();
+        self.read_clock();
         self.transactions.blocked.on_alarm(alarm_ms);
         while let Some(socket) = self.transactions.blocked.pop_timed_out(self.env.now_ms) {
             self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));

@@ -12,15 +12,21 @@ use crate::acl::log::{Context, Log};
 use crate::acl::{Change, Denial, User, Users};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
-use crate::commands::{Error, Handler, Outcome, Server};
+use crate::commands::{Error, Flags, Handler, Outcome, Server};
 use crate::config::Config;
-use crate::pubsub::Kind;
-use crate::resp::Args;
-use crate::runtime::SocketId;
+use crate::pubsub::{Kind, Registry};
+use crate::resp::{Args, Proto};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
+use crate::shard::pipeline::Request;
+use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::server::{describe, is_for_subscribers};
 use crate::shard::{Env, Shard, ShardIo};
 
+const NOAUTH: Error = Error::text("NOAUTH Authentication required.");
+const ONLY_FOR_SUBSCRIBERS: &[u8] =
+    b"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
 const NOT_SELECTED: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
 
 pub struct Access {
@@ -42,6 +48,26 @@ impl Access {
         self.users.get(name.as_bytes()).cloned().unwrap_or_else(|| Rc::new(User::without_permissions(name)))
     }
 
+    /// A new `requirepass` replaces the passwords of the default user.
+    pub fn configure(&mut self, clients: &mut ClientTable, old: &Config, new: &Config) {
+        if new.requirepass != old.requirepass {
+            let default = self.users.default_user().with_password(&new.requirepass);
+            self.users.apply(&Change { set: vec![default], ..Change::default() });
+            clients.update_users(&self.users);
+        }
+    }
+
+    /// Returns whether a client's user was deleted, or has lost a channel that the client subscribes to.
+    fn is_revoked(&self, registry: &Registry, client: &Client) -> bool {
+        let Some(old) = client.session.user() else { return false };
+        let Some(new) = self.users.get(old.name().as_bytes()) else { return true };
+        let loses = |kind: Kind| {
+            let names = registry.subscriptions(kind, client.socket);
+            names.iter().any(|name| !new.may_stay_subscribed(kind, name))
+        };
+        client.subscribed && !Rc::ptr_eq(old, new) && Kind::ALL.into_iter().any(loses)
+    }
+
     /// Logs the denials of a script. `client` is its client's line in the format of CLIENT LIST.
     pub fn log_script_denials(&mut self, config: &Config, denials: Vec<Denial>, client: &str) {
         denials.into_iter().for_each(|denial| self.log_denial(config, denial, Context::Script, client.to_owned()));
@@ -60,15 +86,46 @@ pub fn allows_block(env: &Env, user: &User, batch: &Batch) -> bool {
     })
 }
 
-impl Shard {
+/// Describes a client for the ACL log, in the format of CLIENT LIST.
+pub fn client_line(env: &Env, registry: &Registry, io: Option<&mut ShardIo>, client: &Client) -> String {
+    let mut info = describe(env, registry, client, io.and_then(|io| io.fd(client.socket)).unwrap_or(-1), 0);
+    for name in [&mut info.name, &mut info.lib_name, &mut info.lib_ver] {
+        *name = name.chars().take(LOGGED_NAME_BYTES).collect();
+    }
+    let mut line = String::new();
+    info.write_line(&mut line);
+    line.truncate(line.trim_end().len());
+    line
+}
+
+/// Checks a client's permissions, and counts and logs the denials.
+pub struct Authorizer<'a> {
+    env: &'a Env,
+    access: &'a mut Access,
+    metrics: &'a mut Metrics,
+    /// The log shows a client's subscription counts.
+    registry: &'a Registry,
+    exec_id: CommandId,
+}
+
+impl Authorizer<'_> {
+    /// Checks that an unauthenticated, restricted or subscribed client may use a command.
+    #[inline(never)]
+    pub fn may_run(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Outcome {
+        let Request { id, command, args, .. } = *request;
+        if !client.session.is_authenticated() && !command.flags.has(Flags::NO_AUTH) {
+            return Err(NOAUTH);
+        }
+        self.authorize(io, client, id, args)?;
+        if client.subscribed && client.session.proto == Proto::Resp2 && !is_for_subscribers(command) {
+            let name = self.env.commands.full_name(id).as_bytes();
+            return Err(Error::concat(&[b"ERR Can't execute '", name, ONLY_FOR_SUBSCRIBERS]));
+        }
+        Ok(())
+    }
+
     /// Checks that a client may run or queue a command.
-    pub(in crate::shard) fn authorize(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        id: CommandId,
-        args: &Args<'_>,
-    ) -> Outcome {
+    pub fn authorize(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) -> Outcome {
         let Some(user) = client.session.restricted_user() else { return Ok(()) };
         let (database, context) = match &client.block.queued {
             Some(multi) => (multi.database, Context::Multi),
@@ -89,7 +146,7 @@ impl Shard {
 
     /// Checks that EXEC may run a command that was queued for `database`.
     #[inline]
-    pub(in crate::shard) fn authorize_in_block(
+    pub fn authorize_in_block(
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
@@ -108,78 +165,42 @@ impl Shard {
         let request = self.env.acl_request(id, args, database);
         let Err(denial) = user.check(&request) else { return user.check_sort(&request) };
         let error = denial.error_at_exec();
-        client.traffic.last_command = Some(self.dispatch.exec_id);
+        client.traffic.last_command = Some(self.exec_id);
         self.deny(Some(io), client, denial, Context::Multi);
         Err(error)
     }
 
-    // ACL log
-
     /// Counts and logs a denial. Without `io`, the log lacks the client's file descriptor.
     #[cold]
-    pub(in crate::shard) fn deny(
-        &mut self,
-        io: Option<&mut ShardIo>,
-        client: &Client,
-        denial: Denial,
-        context: Context,
-    ) {
+    pub fn deny(&mut self, io: Option<&mut ShardIo>, client: &Client, denial: Denial, context: Context) {
         self.metrics.count_denial(denial.reason);
-        let client = self.client_line(io, client);
+        let client = client_line(self.env, self.registry, io, client);
         self.access.log_denial(&self.env.config, denial, context, client);
     }
+}
 
-    /// Logs the denials of a script that finished on another shard or after a delay. Its client may have disconnected.
-    pub(in crate::shard) fn on_script_denials(&mut self, io: &mut ShardIo, socket: SocketId, denials: Vec<Denial>) {
-        let client = self.clients.get(socket).map(|client| self.client_line(Some(io), client));
-        self.access.log_script_denials(&self.env.config, denials, &client.unwrap_or_default());
+impl Shard {
+    #[inline]
+    pub(in crate::shard) fn authorizer(&mut self) -> Authorizer<'_> {
+        let Shard { env, access, metrics, pubsub, dispatch, .. } = self;
+        Authorizer { env, access, metrics, registry: &pubsub.registry, exec_id: dispatch.exec_id }
     }
-
-    pub(in crate::shard) fn client_line(&self, io: Option<&mut ShardIo>, client: &Client) -> String {
-        let mut info = self.describe(client, io.and_then(|io| io.fd(client.socket)).unwrap_or(-1), 0);
-        for name in [&mut info.name, &mut info.lib_name, &mut info.lib_ver] {
-            *name = name.chars().take(LOGGED_NAME_BYTES).collect();
-        }
-        let mut line = String::new();
-        info.write_line(&mut line);
-        line.truncate(line.trim_end().len());
-        line
-    }
-
-    // User changes
 
     /// Applies a user change, and closes clients whose user was deleted or lost a channel that they subscribe to. The
     /// client with id `asking` gets its reply first.
     pub fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
         self.access.users.apply(change);
         let clients = self.clients.iter().map(|connection| &connection.client);
-        let revoked: Vec<_> =
-            clients.filter(|client| self.is_revoked(client)).map(|client| (client.id, client.socket)).collect();
+        let revoked: Vec<_> = clients
+            .filter(|client| self.access.is_revoked(&self.pubsub.registry, client))
+            .map(|client| (client.id, client.socket))
+            .collect();
         self.clients.update_users(&self.access.users);
         for (id, socket) in revoked {
-            self.with_connection(socket, |shard, connection| shard.clients.end(&mut connection.client));
+            self.clients.with_client(socket, ClientTable::end);
             if Some(id) != asking {
                 self.close(io, socket);
             }
-        }
-    }
-
-    fn is_revoked(&self, client: &Client) -> bool {
-        let Some(old) = client.session.user() else { return false };
-        let Some(new) = self.access.users.get(old.name().as_bytes()) else { return true };
-        let loses = |kind: Kind| {
-            let names = self.pubsub.registry.subscriptions(kind, client.socket);
-            names.iter().any(|name| !new.may_stay_subscribed(kind, name))
-        };
-        client.subscribed && !Rc::ptr_eq(old, new) && Kind::ALL.into_iter().any(loses)
-    }
-
-    /// A new `requirepass` replaces the passwords of the default user.
-    pub(in crate::shard) fn configure_access(&mut self, new: &Config) {
-        if new.requirepass != self.env.config.requirepass {
-            let default = self.access.users.default_user().with_password(&new.requirepass);
-            self.access.users.apply(&Change { set: vec![default], ..Change::default() });
-            self.clients.update_users(&self.access.users);
         }
     }
 }

@@ -1,97 +1,122 @@
-//! The slow path of dispatch, for rare states: pauses, monitors, full memory, and clients that are unauthenticated, in
-//! MULTI or muted.
+//! Admission: the one place that refuses or delays a command before it runs.
 //!
-//! While none of these applies, a command pays one branch for [`Gates`] and one for its session's modes.
+//! On arrival, on the client's shard, in this order. Paths that start with `/` are relative to `shard/`.
+//!
+//! | condition | result | decided in |
+//! |---|---|---|
+//! | an HTTP request | connection ends | this file |
+//! | unknown command, wrong arity | ERR | `src/commands/lookup.rs` |
+//! | not logged in | NOAUTH | `acl.rs` |
+//! | the user lacks a permission | NOPERM | `acl.rs` |
+//! | a RESP2 subscriber sends an ordinary command | ERR | `acl.rs` |
+//! | a BARRIER command while replies are pending | waits | this file |
+//! | DEBUG without `enable-debug-command` | ERR | this file |
+//! | keys of another node or of several slots | CROSSSLOT, CLUSTERDOWN, MOVED | `/cluster/checks.rs` |
+//! | the cluster role is changing, or the bus lags | waits | `/cluster/checks.rs` |
+//! | slots are about to move between shards | waits | this file |
+//! | a replica, for a client with CAPA redirect | REDIRECT; waits during FAILOVER | `redirect.rs` |
+//! | a write that the disk cannot take | MISCONF | `node_state.rs` |
+//! | a write while Sentinels may be replacing a busy primary | BUSY | `node_state.rs` |
+//! | a write with too few replicas, or on a replica | NOREPLICAS, READONLY | `node_state.rs` |
+//! | stale or incomplete data | MASTERDOWN, LOADING | `node_state.rs` |
+//! | a read while the primary's stream has unapplied writes | waits | `/replication/late_reads.rs` |
+//! | CLIENT PAUSE, or a write pause of the node | waits | `/clients/pauses.rs` |
+//! | a write while the control executor lags | waits | this file |
+//! | a command that may allocate, far above `maxmemory` | waits | `/data/eviction.rs` |
+//!
+//! A data command can run much later and on another shard, so [`Shard::admit`] checks it again there:
+//!
+//! | condition | result | decided in |
+//! |---|---|---|
+//! | the slot has moved or is migrating | MOVED, ASK, TRYAGAIN, CLUSTERDOWN | `/cluster/checks.rs` |
+//! | the node's state, as above | MISCONF to LOADING | `node_state.rs` |
+//! | eviction cannot make room | OOM | `/data/eviction.rs` |
+//!
+//! Between the two, a command can wait for locks, and gets BUSY if a busy script holds them (`/transactions/busy.rs`).
+//! Blocks, scripts and tasks call the same checks once they have their locks. A pause that overtakes a command in flight
+//! holds it in `/transactions/postponed.rs`.
+//!
+//! In the usual state a command pays three branches: one for its session, one for BARRIER and one for the [`Gates`].
 
-pub mod acl;
+pub(in crate::shard) mod acl;
+mod gates;
 pub mod node_state;
 pub mod redirect;
+
+pub use gates::Gates;
+use redirect::redirect_error;
 use tracing::warn;
 
 use super::call::Call;
-use super::dispatch::Step;
 use super::lookahead::Known;
-use crate::commands::clients::ReplyMode;
-use crate::commands::lookup::CommandId;
+use super::{Dispatch, Request, Step};
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Error, Flags, Group, Handler, Outcome};
+use crate::commands::{Command, Error, Flags, Group, Handler, Outcome, Server};
 use crate::observe::monitor;
-use crate::resp::{Args, Proto};
+use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
-use crate::shard::server::is_for_subscribers;
-use crate::shard::transactions::multi::{NOT_IN_BLOCK, aborted_by};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::role::Role;
+use crate::shard::server::may_debug;
+use crate::shard::{Hold, Shard, ShardIo};
 
-const NOAUTH: Error = Error::text("NOAUTH Authentication required.");
-
-const ONLY_FOR_SUBSCRIBERS: &[u8] =
-    b"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
-
-/// Flags for rare states. While all are off, they cost each command one branch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Gates {
-    pub monitors: bool,
-    /// Clients of this shard have tracking on.
-    pub tracking: bool,
-    pub paused: bool,
-    /// `maxmemory` is set.
-    pub memory_limit: bool,
-    /// Memory is too far above `maxmemory`, so commands that may allocate wait.
-    pub full: bool,
-    /// Some keys of this shard are locked.
-    pub locks: bool,
-    /// The node's role, or the state of its data, may forbid commands.
-    pub guarded: bool,
-    /// The control executor is lagging, so writers wait.
-    pub log_backpressure: bool,
-    /// Slots are about to move between shards, so new commands wait.
-    pub moving: bool,
-    /// `cluster-enabled`: commands may be for another node.
-    pub cluster: bool,
-    /// Replies wait for fsync. Commands do not.
-    pub unsaved: bool,
-}
-
-impl Gates {
-    #[inline]
-    pub(in crate::shard) fn any(self) -> bool {
-        self.cluster | self.any_rare()
-    }
-
-    /// Returns whether any gate other than `cluster` is on. Cluster mode has its own fast path.
-    #[inline]
-    pub(in crate::shard) fn any_rare(self) -> bool {
-        self.monitors
-            | self.tracking
-            | self.paused
-            | self.memory_limit
-            | self.full
-            | self.locks
-            | self.guarded
-            | self.log_backpressure
-            | self.moving
-    }
-}
+const DEBUG_NOT_ALLOWED: Error = Error::text(
+    "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
+);
 
 impl Shard {
-    /// Recomputes the gates from the shard's state.
-    pub fn set_gates(&mut self) {
-        self.gates = Gates {
-            monitors: self.monitors.any(),
-            tracking: self.caching.clients > 0,
-            paused: self.pauses.is_paused(),
-            memory_limit: self.enforces_maxmemory(),
-            full: self.gates.full,
-            locks: !self.transactions.locks().is_idle(),
-            guarded: self.env.is_guarded(),
-            log_backpressure: self.gates.log_backpressure,
-            moving: self.slot_moves.is_on(),
-            cluster: self.env.config.cluster_enabled,
-            unsaved: self.env.config.syncs_always() || self.data.unsaved.is_waited_for(),
+    /// Looks a command up, checks that the client may use it now, and executes it.
+    pub(super) fn check_and_execute(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        args: &Args<'_>,
+        known: Known,
+    ) -> Step {
+        let resolved = match known.command {
+            Some(id) => self.env.commands.check(id, args),
+            None => self.env.commands.resolve(args),
         };
-        let watches = self.watches_keys();
-        self.data.keyspace.changes.set_recording(watches);
+        let (id, command) = match resolved {
+            Ok(resolved) => resolved,
+            Err(error) => {
+                let known = self.env.commands.lookup(args);
+                if known.is_none() && is_http(args) {
+                    self.dispatch.log_http_request(self.env.now_ms, client);
+                    self.clients.end(client);
+                    return Step::Done;
+                }
+                if let Some(id) = known {
+                    self.metrics.stats.record_rejected(id.index());
+                }
+                client.end_caching(&self.env.commands, known);
+                // As in Redis, an unknown command is reported before a missing password.
+                self.refuse_command(io, client, known, &error);
+                return Step::Done;
+            }
+        };
+        let request = &Request { id, command, args, known };
+        if (client.session.needs_acl_check() | client.subscribed)
+            && let Err(error) = self.authorizer().may_run(io, client, request)
+        {
+            return self.reject(io, client, id, &error);
+        }
+        if command.flags.has(Flags::BARRIER) {
+            if !client.output.replies.is_empty() && !may_skip_barrier(client, command) {
+                client.paused_by.add(PauseReason::BARRIER);
+                return Step::Wait;
+            }
+            if command.flags.has(Flags::SYSCMD) && !may_debug(&self.env.config, client) {
+                return self.reject(io, client, id, &DEBUG_NOT_ALLOWED);
+            }
+        }
+        if self.gates.any() {
+            if self.gates.cluster {
+                return self.execute_in_cluster(io, client, request);
+            }
+            return self.execute_gated(io, client, request);
+        }
+        self.execute_command(io, client, request)
     }
 
     /// Runs [`Shard::execute_command`] with the extra checks for the gates that are on.
@@ -100,18 +125,16 @@ impl Shard {
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-        known: Known,
+        request: &Request<'_>,
     ) -> Step {
+        let Request { id, command, args, .. } = *request;
         if self.gates.moving && !client.session.modes.from_primary {
             self.clients.throttle(client);
             return Step::Wait;
         }
-        let Gates { guarded, paused, log_backpressure: behind, full, .. } = self.gates;
-        let traits = if guarded | paused | behind | full {
-            self.traits(client, id, command, args)
+        let Gates { guarded, paused, log_backpressure, full, .. } = self.gates;
+        let traits = if guarded | paused | log_backpressure | full {
+            request.traits(&self.dispatch, &mut self.scripts, client)
         } else {
             CombinedFlags::default()
         };
@@ -119,9 +142,15 @@ impl Shard {
         let may_write = command.group == Group::Scripting && traits.may_propagate();
         if self.gates.guarded
             && client.identity.follows_redirects
-            && let Some(step) = self.redirect_to_primary(io, client, id, traits.flags())
+            && matches!(self.env.role, Role::Replica { .. })
+            && let Some(error) = redirect_error(&self.env, self.replication.primary.as_ref(), client, traits.flags())
         {
-            return step;
+            if self.pauses.is_held_for(Hold::Failover) {
+                // The other node may not be the primary yet, and would send the client back.
+                self.pauses.hold(client);
+                return Step::Wait;
+            }
+            return self.reject_with_redirect(io, client, id, &error);
         }
         if self.gates.guarded
             && let Err(error) = self.env.check_node_state(traits, self.data.in_script)
@@ -129,22 +158,26 @@ impl Shard {
             return self.reject(io, client, id, &error);
         }
         let reads = command.flags.has(Flags::READONLY) || command.group == Group::Scripting;
-        if self.gates.guarded && reads && self.waits_for_stream(io, client) {
+        if self.gates.guarded && reads && self.replication.late_reads.waits_for_stream(&self.env, io, client) {
             return Step::Wait;
         }
-        if self.gates.paused && self.waits_for_unpause(client, id, traits) {
+        if self.gates.paused && self.pauses.applies_to(&self.env, &self.transactions, client, id, traits) {
+            self.pauses.hold(client);
             return Step::Wait;
         }
         if self.gates.log_backpressure && (may_write || command.flags.has(Flags::WRITE)) {
             self.clients.throttle(client);
             return Step::Wait;
         }
-        if self.gates.full && (may_write || traits.flags().has(Flags::DENYOOM)) && self.waits_for_memory(client) {
+        if self.gates.full
+            && (may_write || traits.flags().has(Flags::DENYOOM))
+            && self.evictor().waits_for_memory(client)
+        {
             return Step::Wait;
         }
-        let step = self.execute_command(io, client, id, command, args, known);
+        let step = self.execute_command(io, client, request);
         if client.tracking.is_some() && matches!(step, Step::Done) {
-            self.after_command(client, id);
+            self.invalidator().after_command(client, id);
         }
         // As in Redis, MONITOR shows a command after it ran, so SELECT appears with the new database. EXEC appears
         // after the commands of its block.
@@ -156,133 +189,11 @@ impl Shard {
         step
     }
 
-    /// Intercepts a command because of the client's mode, such as MULTI. Returns `None` if it should run normally.
-    #[cold]
-    pub(in crate::shard) fn execute_in_mode(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> Option<Step> {
-        if client.session.modes.in_multi && !bypasses_multi_queue(command) {
-            let outcome = if command.flags.has(Flags::NO_MULTI) {
-                Err(NOT_IN_BLOCK)
-            } else {
-                self.enqueue(client, id, command, args)
-            };
-            if let Err(error) = outcome {
-                return Some(self.reject(io, client, id, &error));
-            }
-            self.clients.reply(&mut self.metrics.stats, client, |out| {
-                out.simple("QUEUED");
-                Ok(())
-            });
-            return Some(Step::Queued);
-        }
-        None
-    }
-
-    /// Executes a command and drops its reply, for CLIENT REPLY OFF or SKIP.
-    #[cold]
-    pub(in crate::shard) fn execute_muted(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>) -> Step {
-        let start = client.reply_start();
-        let mode = client.session.reply_mode;
-        if mode == ReplyMode::Skip {
-            client.session.reply_mode = ReplyMode::On;
-        }
-        client.output.muted = true;
-        let step = self.check_and_execute(io, client, args, Known::default());
-        // CLIENT REPLY ON does reply, and so does RESET if replies were off.
-        if client.output.muted {
-            client.drop_reply(start);
-            client.output.muted =
-                client.paused_by.has(PauseReason::WORKING) || client.paused_by.has(PauseReason::BLOCKED);
-            self.flush_deferred_pushes(client);
-            if matches!(step, Step::Wait) {
-                client.session.reply_mode = mode;
-            }
-        }
-        step
-    }
-
-    /// Checks that an unauthenticated, restricted or subscribed client may use a command.
-    #[inline(never)]
-    pub(in crate::shard) fn may_run(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> Outcome {
-        if !client.session.is_authenticated() && !command.flags.has(Flags::NO_AUTH) {
-            return Err(NOAUTH);
-        }
-        self.authorize(io, client, id, args)?;
-        if client.subscribed && client.session.proto == Proto::Resp2 && !is_for_subscribers(command) {
-            let name = self.env.commands.full_name(id).as_bytes();
-            return Err(Error::concat(&[b"ERR Can't execute '", name, ONLY_FOR_SUBSCRIBERS]));
-        }
-        Ok(())
-    }
-
-    /// Ends a connection that sent HTTP. A web page can make a browser send a request with commands in its body, and
-    /// none of them may run.
-    #[cold]
-    pub(in crate::shard) fn abort_http(&mut self, client: &mut Client) {
-        if self.env.now_ms.saturating_sub(self.dispatch.http_logged_ms) >= HTTP_LOG_INTERVAL_MS {
-            self.dispatch.http_logged_ms = self.env.now_ms;
-            warn!(
-                "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. This is likely \
-                 due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis instance. Connection from {} aborted.",
-                client.address()
-            );
-        }
-        self.clients.end(client);
-    }
-
-    /// Refuses a command before it runs.
-    #[cold]
-    pub(in crate::shard) fn reject(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        id: CommandId,
-        error: &Error,
-    ) -> Step {
-        self.metrics.stats.record_rejected(id.index());
-        self.refuse_command(io, client, Some(id), error);
-        Step::Done
-    }
-
-    /// Replies to a refused command. Inside MULTI this fails the block, and a refused EXEC discards it.
-    pub(in crate::shard) fn refuse_command(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        id: Option<CommandId>,
-        error: &Error,
-    ) {
-        client.session.end_asking();
-        if let Some(multi) = &mut client.block.queued {
-            multi.fail();
-        }
-        if id == Some(self.dispatch.exec_id) {
-            self.forget_block(client);
-            self.unwatch(io, client);
-            let error = aborted_by(error);
-            return self.clients.reply_error(&mut self.metrics.stats, client, &error);
-        }
-        self.clients.reply_error(&mut self.metrics.stats, client, error);
-    }
-
     /// Checks that a command may run now, which can be long after it was sent.
     pub(in crate::shard) fn admit(&mut self, call: &Call, args: &Args<'_>) -> Outcome {
         let Call { id, applied, .. } = *call;
         if self.gates.cluster {
-            self.check_call(call, args)?;
+            self.cluster.check_call(&self.env, &mut self.data, call, args)?;
         }
         // As in Redis, a block is checked, and room is made for it, as a whole beforehand. Its log entries may be
         // ordered after other clients' concurrent writes to keys that it does not name.
@@ -292,12 +203,34 @@ impl Shard {
         if self.gates.guarded && !applied {
             self.env.check_node_state(CombinedFlags::of(self.env.commands.get(id)), self.data.in_script)?;
         }
-        if self.gates.memory_limit { self.make_room(id) } else { Ok(()) }
+        if self.gates.memory_limit { self.evictor().make_room(id) } else { Ok(()) }
     }
 }
 
-/// Returns whether a command runs immediately inside MULTI instead of being queued.
-fn bypasses_multi_queue(command: &Command) -> bool {
-    use crate::commands::Server::{Discard, Exec, Quit, Reset};
-    matches!(command.handler, Handler::Server(Discard | Exec | Quit | Reset))
+impl Dispatch {
+    /// Warns about a client that sent HTTP, at most once per [`HTTP_LOG_INTERVAL_MS`].
+    #[cold]
+    fn log_http_request(&mut self, now_ms: u64, client: &Client) {
+        if now_ms.saturating_sub(self.http_logged_ms) >= HTTP_LOG_INTERVAL_MS {
+            self.http_logged_ms = now_ms;
+            warn!(
+                "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. This is likely \
+                 due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis instance. Connection from {} aborted.",
+                client.address()
+            );
+        }
+    }
+}
+
+/// Returns whether this is a publish that can skip the barrier. It may follow publishes still in flight, since each
+/// shard receives them in order.
+fn may_skip_barrier(client: &Client, command: &Command) -> bool {
+    matches!(command.handler, Handler::Server(Server::Publish | Server::Spublish))
+        && !client.output.replies.awaits_key_command()
+}
+
+/// Returns whether a line starts an HTTP POST request or is a `Host:` header. A web page can make a browser
+/// send such a request with commands in its body, and none of them may run.
+fn is_http(args: &Args<'_>) -> bool {
+    args.is(0, "post") || args.is(0, "host:")
 }

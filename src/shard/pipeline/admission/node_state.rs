@@ -1,5 +1,5 @@
-//! Refuses commands because of the node's role, data state or replicas: READONLY, MISCONF, MASTERDOWN, LOADING and
-//! NOREPLICAS.
+//! Refuses commands because of the node's role, data state or replicas: MISCONF, BUSY, NOREPLICAS, READONLY,
+//! MASTERDOWN and LOADING.
 //!
 //! A command is checked twice: on arrival, so that it fails fast, and when it runs, on the executing shard and under
 //! its locks. In between it may have waited for a lock, another shard or a key, while the node changed role or began
@@ -10,15 +10,12 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Error, Flags, Outcome};
+use crate::commands::{Error, Flags, Outcome};
 use crate::config::Config;
-use crate::resp::Args;
 use crate::session::batch::Request;
-use crate::session::client::Client;
 use crate::shard::role::{Loading, Role};
-use crate::shard::{Env, Shard, Shared};
+use crate::shard::{Env, Shared};
 
 const NO_REPLICAS: Error = Error::text("NOREPLICAS Not enough good replicas to write.");
 const READ_ONLY: Error = Error::text("READONLY You can't write against a read only replica.");
@@ -55,23 +52,6 @@ impl DiskTrouble {
 /// Returns whether a primary accepts writes only while it has enough replicas.
 fn requires_replicas(config: &Config) -> bool {
     config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0
-}
-
-impl Shard {
-    /// Returns the traits to check for a client's command. For EXEC, these combine all commands of the block.
-    pub(in crate::shard) fn traits(
-        &mut self,
-        client: &Client,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> CombinedFlags {
-        match &client.block.queued {
-            _ if client.session.modes.from_primary => CombinedFlags::default(),
-            Some(multi) if id == self.dispatch.exec_id => multi.traits(),
-            _ => self.scripts.traits(command, args),
-        }
-    }
 }
 
 impl Env {

@@ -1,16 +1,15 @@
-//! Fan-out for commands that involve several shards: a coordinator task queries the shards and sends the client one
-//! reply.
-//!
-//! A question is a closure that runs on the target shard between two commands. Its answer comes back as a message, so
-//! nothing is shared. This path serves rare commands (INFO, CONFIG SET, FLUSHALL), not ordinary commands on keys.
+//! Commands that involve several shards, such as INFO, CONFIG SET and FLUSHALL. A task on the client's shard sends
+//! closures to the shards (`questions.rs`) and gives the client one reply. Ordinary commands on keys never come here.
 
-use std::any::Any;
+mod questions;
+
 use std::cell::Cell;
 use std::future::Future;
-use std::marker::PhantomData;
 use std::rc::Rc;
 
-use super::message::Job;
+use questions::question;
+pub use questions::{Answer, Questions, ask, ask_control, ask_task, on_all};
+
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
@@ -25,13 +24,12 @@ use crate::session::Routing;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::barrier::NO_CLIENT;
-use crate::shard::control::Control;
 use crate::shard::data::key_changes::Author;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::rebalance::slot_moves::SlotMoves;
 use crate::shard::transactions::Work;
-use crate::shard::{Message, Shard, ShardIo, send_to_control};
+use crate::shard::{Shard, ShardIo};
 use crate::slots::SlotMap;
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::{Claims, Mode};
@@ -39,7 +37,7 @@ use crate::transaction::locks::{Claims, Mode};
 pub const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 
 /// A command running in a task, with the executor that received it.
-pub struct Call {
+pub struct TaskCall {
     pub core: Rc<Core<Shard>>,
     pub args: OwnedArgs,
     pub database: usize,
@@ -65,7 +63,9 @@ pub struct Call {
     pub(in crate::shard) script_log: Cell<Option<LogBlock>>,
 }
 
-impl Call {
+pub use TaskCall as Call;
+
+impl TaskCall {
     /// Creates a call for a script that holds the whole-node lock.
     pub(in crate::shard) fn of_script(
         core: Rc<Core<Shard>>,
@@ -73,8 +73,8 @@ impl Call {
         from: usize,
         origin: Origin,
         now_ms: u64,
-    ) -> Call {
-        Call {
+    ) -> TaskCall {
+        TaskCall {
             core,
             args: args.to_owned(),
             database: origin.database.into(),
@@ -96,7 +96,9 @@ impl Call {
     /// Evicts for the command, or refuses it, according to `maxmemory`. Skipped in a block, which is checked as a
     /// whole.
     pub fn make_room(&self, id: CommandId) -> Outcome {
-        self.here(|shard, _| if shard.gates.memory_limit && !self.locked { shard.make_room(id) } else { Ok(()) })
+        self.here(
+            |shard, _| if shard.gates.memory_limit && !self.locked { shard.evictor().make_room(id) } else { Ok(()) },
+        )
     }
 
     /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
@@ -186,19 +188,19 @@ impl Call {
                 let value = locked
                     .and_then(|()| shard.env.check_node_state(traits, shard.data.in_script))
                     .map(|()| f(shard, io));
-                answer.send_from_shard(shard, io, value);
+                answer.send_from_shard(&shard.env, &mut shard.questions, io, value);
             };
             shard.run_locked(io, &claims, Box::new(job));
         });
         answer.await.ok_or(SHUTTING_DOWN)?
     }
 
-    /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to [`Call::unlock`].
+    /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to [`TaskCall::unlock`].
     pub async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
         self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
     }
 
-    /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to [`Call::unlock`].
+    /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to [`TaskCall::unlock`].
     pub async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
         if keys.len() == 0 {
             return Ok(None);
@@ -228,7 +230,7 @@ impl Call {
         allowed.map(|()| lock)
     }
 
-    /// Releases the locks taken by [`Call::lock_all`] or [`Call::lock_keys`].
+    /// Releases the locks taken by [`TaskCall::lock_all`] or [`TaskCall::lock_keys`].
     pub fn unlock(&self, lock: Option<usize>) {
         if let Some(transaction) = lock {
             self.here(|shard, io| shard.end_transaction(io, transaction));
@@ -269,104 +271,6 @@ impl Call {
     }
 }
 
-/// Runs `f` on one shard and returns its result. Yields `None` only if the process exits first.
-pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static>(
-    core: &Rc<Core<Shard>>,
-    to: usize,
-    f: F,
-) -> impl Future<Output = Option<R>> + use<R, F> {
-    question(core, to, |shard, io, answer| {
-        let value = f(shard, io);
-        answer.send_from_shard(shard, io, value);
-    })
-}
-
-/// Runs `f` on one shard. `f` may answer immediately or later.
-fn question<R, F>(core: &Rc<Core<Shard>>, to: usize, f: F) -> impl Future<Output = Option<R>> + use<R, F>
-where
-    R: Send + 'static,
-    F: FnOnce(&mut Shard, &mut ShardIo, Answer<R>) + Send + 'static,
-{
-    let answer = core.with(|shard, io| {
-        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
-        let answer = Answer { shard: shard.env.id, token: shard.questions.insert(sender), of: PhantomData };
-        let job: Job = Box::new(move |shard, io| f(shard, io, answer));
-        if to == shard.env.id {
-            job(shard, io)
-        } else {
-            io.post(to, Message::Question(job))
-        }
-        receiver
-    });
-    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
-}
-
-/// Runs a task on one shard and returns its result. Yields `None` only if the process exits first.
-pub fn ask_task<R, W, F>(core: &Rc<Core<Shard>>, to: usize, work: F) -> impl Future<Output = Option<R>> + use<R, W, F>
-where
-    R: Send + 'static,
-    W: Future<Output = R> + 'static,
-    F: FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
-{
-    question(core, to, |shard, _, answer| {
-        let Some((core, tasks)) = shard.env.executor() else { return };
-        tasks.spawn(async move {
-            let value = work(core.clone()).await;
-            core.with(|shard, io| answer.send_from_shard(shard, io, value));
-        });
-    })
-}
-
-/// Queries the control executor, which may answer immediately or later. Yields `None` if the process exits first.
-pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
-    core: &Rc<Core<Shard>>,
-    question: F,
-) -> impl Future<Output = Option<R>> + use<R, F> {
-    let answer = core.with(|shard, io| {
-        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
-        let answer = Answer { shard: shard.env.id, token: shard.questions.insert(sender), of: PhantomData };
-        send_to_control(io, question(answer));
-        receiver
-    });
-    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
-}
-
-/// The handle for answering a question from a shard.
-pub struct Answer<R> {
-    shard: usize,
-    token: usize,
-    of: PhantomData<fn(R)>,
-}
-
-impl<R: Send + 'static> Answer<R> {
-    pub fn send(self, io: &mut ShardIo, value: R) {
-        io.post(self.shard, Message::Answer { token: self.token, value: Box::new(value) });
-    }
-
-    /// Answers from a shard. If that shard asked the question, delivers directly, since no executor posts to itself.
-    fn send_from_shard(self, shard: &mut Shard, io: &mut ShardIo, value: R) {
-        if self.shard == shard.env.id {
-            shard.on_answer(self.token, Box::new(value));
-        } else {
-            self.send(io, value);
-        }
-    }
-}
-
-/// Runs `f` on every shard concurrently. Returns the answers in shard order.
-pub async fn on_all<R: Send + 'static>(
-    core: &Rc<Core<Shard>>,
-    f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
-) -> Vec<R> {
-    let shards = core.with(|shard, _| shard.env.shards());
-    let questions: Vec<_> = (0..shards).map(|shard| ask(core, shard, f.clone())).collect();
-    let mut answers = Vec::with_capacity(shards);
-    for question in questions {
-        answers.extend(question.await);
-    }
-    answers
-}
-
 impl Shard {
     /// Runs a call's closure on this shard. In a block, expired keys are hidden but not removed: the block may have
     /// written them and is not logged yet, so replicas would see the removal before the write.
@@ -385,15 +289,8 @@ impl Shard {
         self.env.now_ms = now_ms.unwrap_or(real_ms);
         let result = f(self, io);
         self.env.now_ms = real_ms;
-        self.reset_expiry_mode();
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
         result
-    }
-
-    /// Delivers the answer to one of this shard's questions.
-    pub(in crate::shard) fn on_answer(&mut self, token: usize, value: Box<dyn Any + Send>) {
-        if let Some(question) = self.questions.try_remove(token) {
-            question.send(value);
-        }
     }
 
     /// Starts a task for a command. `work` produces the reply, and the client is paused until then.
@@ -402,7 +299,7 @@ impl Shard {
         client: &mut Client,
         id: CommandId,
         args: &Args<'_>,
-        work: impl FnOnce(Rc<Call>) -> F + 'static,
+        work: impl FnOnce(Rc<TaskCall>) -> F + 'static,
     ) where
         F: Future<Output = Result<Out, Error>> + 'static,
     {
@@ -415,7 +312,7 @@ impl Shard {
         );
         client.paused_by.add(PauseReason::TASK);
         self.slot_moves.calls += 1;
-        let call = Rc::new(Call {
+        let call = Rc::new(TaskCall {
             core,
             args: args.to_owned(),
             database: client.session.database,
@@ -444,7 +341,14 @@ impl Shard {
     }
 
     /// Writes the reply of a finished task and resumes its client.
-    fn finish_call(&mut self, io: &mut ShardIo, call: &Call, id: CommandId, outcome: Result<Out, Error>, started: u64) {
+    fn finish_call(
+        &mut self,
+        io: &mut ShardIo,
+        call: &TaskCall,
+        id: CommandId,
+        outcome: Result<Out, Error>,
+        started: u64,
+    ) {
         self.slot_moves.calls -= 1;
         let nanoseconds = call.record(&mut self.slot_moves, &mut self.metrics, id, &outcome, started);
         self.with_connection(call.socket, |shard, connection| {

@@ -1,0 +1,93 @@
+//! Accepting connections: `maxclients`, protected mode, and the choice of the shard that serves a new client.
+
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+
+use super::listeners::{self, LISTENER_IN_PROCESS, LISTENER_SHARD, LISTENER_UNIX};
+use super::tls::begin_handshake;
+use crate::acl::Users;
+use crate::config::Config;
+use crate::net::{self, Endpoints};
+use crate::observe::stats::Counters;
+use crate::session::Session;
+use crate::session::client::{Client, Connection, Input};
+use crate::shard::{Arrival, Env, Message, Shard, ShardIo};
+
+const REFUSED_FULL: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(super) const REFUSED_PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";
+
+/// Refuses a new connection or assigns it to a shard. Returns it if this shard is to serve it.
+pub(in crate::shard) fn accept(
+    env: &Env,
+    users: &Users,
+    counters: &mut Counters,
+    io: &mut ShardIo,
+    listener: u32,
+    fd: OwnedFd,
+) -> Option<Arrival> {
+    let ends = net::endpoints(&fd);
+    let is_plain = !listeners::uses_tls(listener, &env.config);
+    if env.shared.client_count() >= env.config.maxclients as usize {
+        counters.connections_rejected += 1;
+        // As in Redis, no TLS handshake is performed just to report the error.
+        if is_plain {
+            net::refuse(fd, REFUSED_FULL);
+        }
+        return None;
+    }
+    // A TLS client gets the error after its handshake.
+    if is_plain && is_protected_from(&env.config, users, &ends) {
+        counters.connections_rejected += 1;
+        net::refuse(fd, REFUSED_PROTECTED);
+        return None;
+    }
+    assign_to_shard(env, io, Arrival { fd, ends, listener })
+}
+
+/// Gives an accepted connection to a shard. Returns it if that is this shard.
+pub(super) fn assign_to_shard(env: &Env, io: &mut ShardIo, arrival: Arrival) -> Option<Arrival> {
+    // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
+    let target = if arrival.listener == LISTENER_SHARD { env.id } else { shard_with_fewest_clients(env) };
+    env.shared.add_client(target);
+    if target == env.id {
+        Some(arrival)
+    } else {
+        io.post(target, Message::Connection(Box::new(arrival)));
+        None
+    }
+}
+
+/// Returns whether protected mode refuses a connection.
+pub(super) fn is_protected_from(config: &Config, users: &Users, ends: &Endpoints) -> bool {
+    let is_remote = |ip: IpAddr| !ip.to_canonical().is_loopback();
+    config.protected_mode
+        && users.default_user().takes_any_password()
+        && ends.peer.is_some_and(|peer| is_remote(peer.ip()))
+}
+
+/// Returns the active shard with the fewest clients, preferring this one in a tie.
+fn shard_with_fewest_clients(env: &Env) -> usize {
+    let count = |shard: usize| env.shared.of(shard).clients.load(Ordering::Relaxed);
+    let (active, avoided) = (env.shared.active_shards(), env.shared.avoided.load(Ordering::Relaxed));
+    (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != env.id)).unwrap_or(env.id)
+}
+
+impl Shard {
+    /// Starts serving a connection that is already included in this shard's client count.
+    pub fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
+        let Arrival { fd, ends, listener } = arrival;
+        self.metrics.stats.counters.connections_received += 1;
+        let socket = listeners::attach(io, fd, listener, &self.env.config);
+        let id = self.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
+        let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
+        let client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.env.now_ms);
+        client.placement.pinned.set(matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
+        self.clients.insert(Box::new(Connection { input: Input::default(), client }));
+        if !listeners::uses_tls(listener, &self.env.config) {
+            io.start_receiving(socket);
+        } else if let Err(error) = begin_handshake(&self.env.config, io, socket) {
+            self.fail_tls(io, socket, error);
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Closing connections: on request, after `timeout`, or when the peer has gone without an event.
+
+use std::os::fd::RawFd;
+
+use tracing::info;
+
+use crate::net;
+use crate::runtime::SocketId;
+use crate::session::client::{Connection, HeldBackOn, PauseReason};
+use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
+use crate::shard::mesh::backpressure;
+use crate::shard::{Shard, ShardIo};
+
+impl Shard {
+    /// Closes a connection at once or, if its MULTI block is running, when the block has finished.
+    pub(in crate::shard) fn close(&mut self, io: &mut ShardIo, socket: SocketId) {
+        match self.clients.get_mut(socket) {
+            Some(connection) if connection.client.session.modes.in_block => {
+                connection.client.disconnected = true;
+                return;
+            }
+            Some(_) => {}
+            None => return,
+        }
+        io.close(socket);
+        self.remove_connection(io, socket);
+    }
+
+    /// Removes a connection and every reference to it on this shard.
+    pub(in crate::shard) fn remove_connection(
+        &mut self,
+        io: &mut ShardIo,
+        socket: SocketId,
+    ) -> Option<Box<Connection>> {
+        let mut connection = self.clients.remove(socket)?;
+        self.end_waiting(io, &mut connection.client);
+        if let Some(number) = connection.client.block.transaction {
+            self.cancel_transaction(io, number, socket);
+        }
+        if connection.client.output.held_back != HeldBackOn::Nowhere {
+            connection.client.paused_by.remove(PauseReason::OUTPUT);
+            backpressure::regulate_remote_commands(&self.env, io, &mut connection.client);
+        }
+        self.unwatch(io, &mut connection.client);
+        self.stop_tracking(io, &mut connection.client);
+        if !connection.client.session.modes.from_primary {
+            self.env.shared.remove_client(self.env.id);
+        }
+        self.stop_monitor(io, &mut connection.client);
+        if connection.client.subscribed {
+            self.pubsub.unsubscribe_all(&self.env, io, socket);
+        }
+        Some(connection)
+    }
+
+    /// Closes clients that have been idle or unable to receive for longer than `timeout`, detects silent disconnects,
+    /// and frees the buffers of idle clients. Each call visits only some clients, so thousands of them cost an idle
+    /// shard almost nothing.
+    pub fn sweep_clients(&mut self, io: &mut ShardIo) {
+        let timeout_ms = u64::from(self.env.config.timeout) * 1000;
+        let now_ms = self.env.now_ms;
+        let (mut idle, mut silent, mut over_limit) = (Vec::new(), Vec::new(), Vec::new());
+        let mut unfinished = Vec::new();
+        for Connection { input, client } in self.clients.sweep() {
+            let silent_ms = now_ms.saturating_sub(client.traffic.active_ms);
+            let exempt =
+                client.monitor || client.subscribed || client.paused_by.any() || client.session.modes.from_primary;
+            let stuck = client.output.sending_bytes > 0 && now_ms.saturating_sub(client.output.sent_ms) > timeout_ms;
+            if timeout_ms > 0 && (stuck || (silent_ms > timeout_ms && !exempt)) {
+                idle.push(client.socket);
+            } else if silent_ms > HANDSHAKE_TIMEOUT_MS && io.is_handshaking(client.socket) {
+                unfinished.push(client.socket);
+            }
+            if silent_ms > 1000 && client.output.sending_bytes == 0 {
+                silent.push(client.socket);
+                io.free_send_buffer(client.socket);
+                client.output.replies.shrink();
+                if input.bytes.is_empty() {
+                    input.bytes.free();
+                }
+            }
+            // A soft limit can expire without any event on the connection.
+            if client.output.over_soft_limit.is_some() {
+                over_limit.push(client.socket);
+            }
+        }
+        over_limit.into_iter().for_each(|socket| self.clients.mark_socket_for_flush(socket));
+        for socket in idle {
+            info!("Closing idle client");
+            self.close(io, socket);
+        }
+        for socket in unfinished {
+            self.fail_tls(io, socket, "the handshake has timed out");
+        }
+        self.end_hung_up(io, &silent);
+    }
+
+    /// Ends any of these clients whose peer hung up without an event. Before Linux 6.18.20, a multishot receive can
+    /// miss an EOF that directly follows the last bytes, and nothing else would reveal it for a silent client.
+    pub(in crate::shard) fn end_hung_up(&mut self, io: &mut ShardIo, sockets: &[SocketId]) {
+        // Unprocessed completions may still hold some clients' last bytes.
+        if sockets.is_empty() || !io.has_delivered_all_events() {
+            return;
+        }
+        let fds: Vec<RawFd> = sockets.iter().map(|socket| io.fd(*socket).unwrap_or(-1)).collect();
+        let gone = sockets.iter().zip(net::hung_up(&fds)).filter(|(_, gone)| *gone);
+        for (socket, _) in gone {
+            // Unread input must be executed first, unless the client is blocked: then its later commands never run.
+            let waits = self.clients.get(*socket).is_some_and(|client| client.blocked.is_some());
+            if waits || io.unread_bytes(*socket) == 0 {
+                self.serve(io, *socket, |_, _, connection| connection.input.ended = true);
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Client input: passes received bytes to the pipeline, and decides when and how a socket receives more.
+
+use tracing::warn;
+
+use super::Disposition;
+use crate::config::Config;
+use crate::net::tls;
+use crate::observe::stats::Counters;
+use crate::runtime::SocketId;
+use crate::session::client::{Client, Connection, PauseReason};
+use crate::session::table::ClientTable;
+use crate::shard::limits::{OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES};
+use crate::shard::{Shard, ShardIo};
+
+impl Shard {
+    pub(in crate::shard) fn on_received(&mut self, io: &mut ShardIo, socket: SocketId, data: &[u8]) {
+        self.metrics.stats.counters.net_input_bytes += data.len() as u64;
+        self.metrics.stats.counters.reads_processed += 1;
+        if tls::is_client_hello(data)
+            && self.clients.get(socket).is_some_and(|client| client.traffic.received_bytes == 0)
+        {
+            return self.fail_tls(io, socket, "a handshake on a plain port (connect to 'tls-port', or without TLS)");
+        }
+        let now_ms = self.env.now_ms;
+        self.serve(io, socket, |shard, io, connection| {
+            connection.client.traffic.active_ms = now_ms;
+            connection.client.traffic.received_bytes += data.len() as u64;
+            shard.receive(io, connection, data);
+        });
+    }
+
+    /// Handles part of a large value that was received directly into its final buffer.
+    pub(in crate::shard) fn on_received_into(&mut self, io: &mut ShardIo, socket: SocketId, buffer: Vec<u8>) {
+        let now_ms = self.env.now_ms;
+        self.serve(io, socket, |shard, io, connection| {
+            connection.client.traffic.active_ms = now_ms;
+            if let Some(large) = connection.input.parser.large() {
+                let before = large.received();
+                large.put_back(buffer);
+                let received = (large.received() - before) as u64;
+                connection.client.traffic.received_bytes += received;
+                shard.metrics.stats.counters.net_input_bytes += received;
+                shard.metrics.stats.counters.reads_processed += 1;
+            }
+            shard.receive(io, connection, &[]);
+        });
+    }
+
+    /// Resumes processing a client's input after a pause.
+    pub(in crate::shard) fn resume_input(&mut self, io: &mut ShardIo, socket: SocketId) {
+        self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, &[]));
+    }
+
+    /// Runs `f` on a connection, then applies input flow control and closes the connection if necessary.
+    #[inline]
+    pub(in crate::shard) fn serve(
+        &mut self,
+        io: &mut ShardIo,
+        socket: SocketId,
+        f: impl FnOnce(&mut Shard, &mut ShardIo, &mut Connection),
+    ) {
+        let disposition = self.with_connection(socket, |shard, connection| {
+            f(shard, io, connection);
+            if connection.client.session.modes.from_primary {
+                shard.clients.mark_for_flush(&mut connection.client);
+            }
+            regulate_input(&shard.env.config, &mut shard.clients, &mut shard.metrics.stats.counters, io, connection)
+        });
+        if disposition == Some(Disposition::Close) {
+            self.close(io, socket);
+        }
+    }
+}
+
+/// Decides what a client's socket receives next: nothing while the client is stalled, the rest of a large value
+/// directly into its buffer, or ordinary input.
+fn regulate_input(
+    config: &Config,
+    clients: &mut ClientTable,
+    counters: &mut Counters,
+    io: &mut ShardIo,
+    connection: &mut Connection,
+) -> Disposition {
+    let Connection { input, client } = connection;
+    if client.paused_by.has(PauseReason::ENDING) {
+        input.bytes.free();
+    }
+    let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
+    // The backlog of a paused client does not count: one tick can receive more than the limit.
+    // `STALLED_INPUT_BYTES` bounds it.
+    let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
+    if held > config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
+        warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());
+        counters.query_buffer_limit_disconnections += 1;
+        return Disposition::Close;
+    }
+    // Checked here as well as at the end of the tick, because one tick's input can produce any amount of output.
+    if client.output_bytes() > OUTPUT_PAUSE_BYTES && !client.session.modes.from_primary {
+        client.paused_by.add(PauseReason::OUTPUT);
+    }
+    if client.paused_by.has(PauseReason::LEAVING) && !input.ended {
+        io.stop_receiving(client.socket);
+        clients.mark_for_flush(client);
+        return Disposition::Keep;
+    }
+    if input.ended {
+        return finish_input(clients, client);
+    }
+    if client.paused_by.has(PauseReason::MOVING) {
+        return Disposition::Keep;
+    }
+    let full = client.paused_by.any() && input.bytes.len() >= STALLED_INPUT_BYTES;
+    let large = !client.paused_by.any() && input.parser.large().is_some_and(|large| !large.is_full());
+    if full || large {
+        io.stop_receiving(client.socket);
+    }
+    if io.is_receiving(client.socket) || full {
+        return Disposition::Keep;
+    }
+    match input.parser.large() {
+        Some(large) if !client.paused_by.any() && !large.is_full() => {
+            let missing = large.missing();
+            let buffer = large.lend();
+            io.receive_into(client.socket, buffer, missing);
+        }
+        _ => io.start_receiving(client.socket),
+    }
+    Disposition::Keep
+}
+
+/// Ends a half-closed client once all its commands have been executed.
+fn finish_input(clients: &mut ClientTable, client: &mut Client) -> Disposition {
+    if client.paused_by.has(PauseReason::PAUSE)
+        || client.paused_by.has(PauseReason::BLOCKED)
+        || client.paused_by.has(PauseReason::LEAVING)
+    {
+        // As in Redis, a client that disconnects while paused or blocked gets no reply.
+        return Disposition::Close;
+    }
+    if !client.paused_by.any() {
+        clients.end(client);
+    }
+    Disposition::Keep
+}

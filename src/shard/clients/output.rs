@@ -1,0 +1,226 @@
+//! Client output: sends replies and pushes at the end of the tick, and enforces `client-output-buffer-limit`.
+
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+
+use super::{Disposition, handover};
+use crate::base::memory;
+use crate::config::{Config, OutputLimit};
+use crate::resp::Out;
+use crate::runtime::SocketId;
+use crate::session::client::{Client, HeldBackOn, PauseReason};
+use crate::session::table::ClientTable;
+use crate::shard::data::Data;
+use crate::shard::limits::{COALESCE_BYTES, COALESCE_MS, OUTPUT_PAUSE_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
+use crate::shard::mesh::backpressure;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::fairness::Fairness;
+use crate::shard::push::tracking::send_missed_invalidations;
+use crate::shard::transactions::multi::holds_tentative_reply;
+use crate::shard::{Env, Shard, ShardIo};
+
+impl Shard {
+    /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
+    #[inline]
+    pub(in crate::shard) fn flush_clients(&mut self, io: &mut ShardIo) {
+        let to_flush = self.clients.begin_flush();
+        for &socket in &to_flush {
+            let disposition = self.with_connection(socket, |shard, connection| {
+                connection.client.output.queued = false;
+                if connection.client.session.modes.from_primary {
+                    shard.replication.applier.report_progress(&shard.env, io, connection);
+                    return Disposition::Keep;
+                }
+                shard.send(io, &mut connection.client)
+            });
+            match disposition {
+                Some(Disposition::Close) => self.close(io, socket),
+                Some(Disposition::HandOver) => {
+                    if let Some(connection) = self.remove_connection(io, socket) {
+                        handover::finish(&self.env, io, *connection);
+                    }
+                }
+                Some(Disposition::Keep) | None => {}
+            }
+        }
+        self.clients.end_flush(to_flush);
+    }
+
+    /// Submits a client's output and enforces its output limits.
+    fn send(&mut self, io: &mut ShardIo, client: &mut Client) -> Disposition {
+        if client.disconnected {
+            return Disposition::Close;
+        }
+        if handover::is_ready(io, client) {
+            return Disposition::HandOver;
+        }
+        let pending = client.output_bytes();
+        let working = client.paused_by.has(PauseReason::WORKING) || !client.output.replies.is_empty();
+        if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working {
+            return Disposition::Close;
+        }
+        if exceeds_output_limit(&self.env.config, client, pending) {
+            self.metrics.stats.counters.output_buffer_limit_disconnections += 1;
+            return Disposition::Close;
+        }
+        if client.output.missed_invalidations && pending < OUTPUT_PAUSE_BYTES / 2 {
+            send_missed_invalidations(&self.env, &mut self.clients, client);
+        }
+        // Must follow the limit check: truncated output must not be sent.
+        let has_output = (!client.output.ready.is_empty() || client.output.awaiting_fsync.is_some())
+            && !(client.session.modes.in_block && holds_tentative_reply(client));
+        if has_output
+            && (awaits_rest_of_pipeline(&self.fairness, self.env.now_ms, client)
+                || self.fairness.gathers_replies(client))
+        {
+            self.clients.mark_for_flush(client);
+            io.poll_soon();
+        } else if has_output
+            && client.output.sending_bytes == 0
+            && let Some(mut out) = take_output(&self.env, &self.gates, &mut self.data, client)
+        {
+            debug_assert!(self.data.is_log_closed(), "a reply would be sent before its tick's log batch is numbered");
+            if !client.output.uncounted.is_empty() {
+                out.uncounted = client.output.uncounted.take(memory::good_size(out.buf.capacity()));
+                // The rest is queued after pending replies from other shards.
+                client.output.uncounted = client.output.uncounted.take(2 * client.output_bytes());
+            }
+            client.output.sending_bytes = out.len();
+            client.output.sent_ms = self.env.now_ms;
+            self.metrics.stats.counters.writes_processed += 1;
+            io.send_quietly(client.socket, out);
+            if client.paused_by.has(PauseReason::ENDING) {
+                // Close right after the last reply, so that a connection pool does not mistake this connection for a
+                // live one.
+                io.tick_again();
+            }
+        }
+        if pending > OUTPUT_PAUSE_BYTES {
+            client.paused_by.add(PauseReason::OUTPUT);
+        } else if pending < OUTPUT_PAUSE_BYTES / 2 {
+            self.clients.resume(&self.env.commands, client, PauseReason::OUTPUT);
+        }
+        if client.paused_by.has(PauseReason::OUTPUT) | (client.output.held_back != HeldBackOn::Nowhere) {
+            backpressure::regulate_remote_commands(&self.env, io, client);
+        }
+        // Only these clients need the send's completion. The send may have started several ticks ago, with more output
+        // queued since.
+        let waits =
+            client.paused_by.any() || client.output.over_soft_limit.is_some() || !client.output.ready.is_empty();
+        if client.output.sending_bytes > 0 && waits {
+            io.await_sent(client.socket);
+        }
+        Disposition::Keep
+    }
+}
+
+/// Returns whether ready replies should wait for those from other shards or from the next time slice: a second send
+/// costs more than all the hops of a short pipeline. A light client that sends more before it has its replies is
+/// not delayed, since its queue may never empty.
+#[inline]
+fn awaits_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> bool {
+    let output = &client.output;
+    let is_more_coming =
+        if client.paused_by.any() { fairness.is_next(client.socket) } else { output.replies.awaits_key_command() };
+    is_more_coming
+        && output.ready.len() <= COALESCE_BYTES
+        && output.pipeline_began_ms.is_some_and(|began| now_ms.abs_diff(began) < COALESCE_MS)
+}
+
+/// Takes the output that may be sent now.
+#[inline]
+fn take_output(env: &Env, gates: &Gates, data: &mut Data, client: &mut Client) -> Option<Out> {
+    if gates.unsaved || client.output.awaiting_fsync.is_some() {
+        return data.unsaved_mut().take_saved_output(env, client);
+    }
+    Some(std::mem::take(&mut client.output.ready))
+}
+
+/// Returns whether a client with `pending` bytes of output must be closed, and logs the reason.
+#[inline]
+fn exceeds_output_limit(config: &Config, client: &mut Client, pending: usize) -> bool {
+    let limits = &config.client_output_buffer_limit;
+    let limit = if client.subscribed { limits.pubsub } else { limits.normal };
+    let over_unauthenticated_limit = !client.session.is_authenticated() && pending > UNAUTHENTICATED_OUTPUT_BYTES;
+    if client.output.overflowed
+        || over_unauthenticated_limit
+        || over_limit(limit, pending, &mut client.output.over_soft_limit)
+    {
+        // Output beyond the hard limit was never written.
+        let more = if client.output.overflowed { ", and more was to come" } else { "" };
+        warn!(
+            "Client id={} addr={} closed for overcoming of output buffer limits: {pending} bytes wait for it{more}.",
+            client.id,
+            client.address()
+        );
+        return true;
+    }
+    false
+}
+
+/// Returns whether `pending` bytes of output exceed the hard limit, or have exceeded the soft limit for too long.
+fn over_limit(limit: OutputLimit, pending: usize, over_since: &mut Option<Instant>) -> bool {
+    if limit.hard_bytes > 0 && pending as u64 > limit.hard_bytes {
+        return true;
+    }
+    if limit.soft_bytes == 0 || pending as u64 <= limit.soft_bytes {
+        *over_since = None;
+        return false;
+    }
+    let since = *over_since.get_or_insert_with(Instant::now);
+    since.elapsed() > Duration::from_secs(limit.soft_seconds.into())
+}
+
+/// Handles a partial send. The unsent rest occupies `held` bytes.
+pub(in crate::shard) fn on_sent_part(
+    clients: &mut ClientTable,
+    now_ms: u64,
+    socket: SocketId,
+    bytes: usize,
+    held: usize,
+) {
+    let Some(connection) = clients.get_mut(socket) else { return };
+    let client = &mut connection.client;
+    client.output.sending_bytes = held;
+    client.traffic.sent_bytes += bytes as u64;
+    client.traffic.active_ms = now_ms;
+    client.output.sent_ms = now_ms;
+    let needs_flush = client.paused_by.any() || client.output.over_soft_limit.is_some();
+    if needs_flush {
+        clients.mark_socket_for_flush(socket);
+    }
+}
+
+/// Handles a completed send, and recycles its buffer.
+#[inline]
+pub(in crate::shard) fn on_sent(clients: &mut ClientTable, now_ms: u64, socket: SocketId, buffer: Out, bytes: usize) {
+    let Some(connection) = clients.get_mut(socket) else { return };
+    let client = &mut connection.client;
+    client.output.sending_bytes = 0;
+    if !buffer.uncounted.is_empty() {
+        // The reply queue has grown for the same reason, so shrink it too.
+        client.output.replies.shrink();
+    }
+    client.traffic.sent_bytes += bytes as u64;
+    client.traffic.active_ms = now_ms;
+    let needs_flush = !client.output.ready.is_empty() || client.paused_by.any();
+    if needs_flush {
+        clients.mark_socket_for_flush(socket);
+    }
+    clients.recycle(buffer);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_soft_limit_counts_only_uninterrupted_time() {
+        let limit = OutputLimit { hard_bytes: 100, soft_bytes: 10, soft_seconds: 60 };
+        let mut since = None;
+        assert!(over_limit(limit, 101, &mut since));
+        assert!(!over_limit(limit, 11, &mut since) && since.is_some());
+        assert!(!over_limit(limit, 10, &mut since) && since.is_none());
+    }
+}

@@ -1,0 +1,181 @@
+//! Batches of commands that go to other shards or wait for locks, and the replies that come back.
+//!
+//! [`Batches`] gathers the commands for each shard during a tick. `serving.rs` runs the batches that arrive, and
+//! `sending.rs` passes the replies to the clients.
+
+mod sending;
+mod serving;
+
+use super::backpressure;
+use super::held_back::{HeldBack, Queue, Unread};
+use crate::observe::stats::Counters;
+use crate::resp::Args;
+use crate::session::batch::{Batch, Origin};
+use crate::session::client::Client;
+use crate::shard::data::eviction::is_memory_full;
+use crate::shard::data::key_changes::Author;
+use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, MAX_ANSWERS_IN_FLIGHT, SPARE_BUFFERS};
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::call::Call;
+use crate::shard::{Env, Message, ShardIo};
+
+/// Command batches in transit between this shard and the others.
+#[derive(Default)]
+pub(in crate::shard) struct Batches {
+    /// Batches to post at the end of the tick, by shard: light clients first, then heavy ones. The order matters
+    /// because a client can become heavy within a tick.
+    outgoing: Vec<[Option<Box<Batch>>; 2]>,
+    /// Empty batches, kept for reuse.
+    #[allow(clippy::vec_box)] // they travel boxed
+    spare: Vec<Box<Batch>>,
+    held_back: HeldBack,
+    unread: Unread,
+}
+
+/// The state of an outgoing batch after a command has been added.
+#[derive(PartialEq, Eq)]
+pub(in crate::shard) enum Gathered {
+    HasRoom,
+    /// The batch should be posted without waiting for the end of the tick.
+    Full,
+}
+
+impl Batches {
+    pub fn set_shards(&mut self, shards: usize) {
+        self.outgoing.resize_with(shards, Default::default);
+    }
+
+    /// Returns whether no command waits here to be sent or run, except those of clients that are not reading.
+    pub fn is_idle(&self) -> bool {
+        self.outgoing.iter().flatten().all(Option::is_none) && self.held_back.is_empty()
+    }
+
+    /// Returns an empty batch.
+    pub fn take(&mut self) -> Box<Batch> {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    /// Keeps a batch for reuse.
+    pub fn recycle(&mut self, batch: Box<Batch>) {
+        if self.spare.len() < SPARE_BUFFERS
+            && let Some(batch) = batch.recycle()
+        {
+            self.spare.push(batch);
+        }
+    }
+
+    /// Creates a batch of one command.
+    pub fn batch_of(&mut self, client: &Client, call: &Call, sequence: u32, args: &Args<'_>) -> Box<Batch> {
+        let origin = origin_of(client, call, sequence);
+        let mut batch = self.take();
+        batch.push(origin, call.id, args, None);
+        batch
+    }
+
+    /// Adds a command to the outgoing batch for `shard`, and reserves the place of its reply.
+    #[inline]
+    pub fn gather(
+        &mut self,
+        shard: usize,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+        slot: Option<u16>,
+    ) -> Gathered {
+        let sequence = client.output.replies.wait(shard, client.output.muted);
+        let origin = origin_of(client, call, sequence);
+        let outgoing = &mut self.outgoing[shard][usize::from(origin.heavy)];
+        let batch = outgoing.get_or_insert_with(|| self.spare.pop().unwrap_or_default());
+        client.output.replies.add_request_bytes(batch.push(origin, call.id, args, slot));
+        let is_full = batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES;
+        if is_full { Gathered::Full } else { Gathered::HasRoom }
+    }
+
+    /// Sends the commands that have been gathered for one shard.
+    #[inline]
+    pub fn post(&mut self, counters: &mut Counters, io: &mut ShardIo, shard: usize) {
+        for batch in self.outgoing[shard].iter_mut().filter_map(Option::take) {
+            counters.batches_sent += 1;
+            io.post(shard, Message::Requests(batch));
+        }
+    }
+
+    /// Sends the commands that have been gathered for all shards.
+    pub fn post_all(&mut self, counters: &mut Counters, io: &mut ShardIo) {
+        for shard in 0..self.outgoing.len() {
+            self.post(counters, io, shard);
+        }
+    }
+
+    /// Frees half of the spare batches.
+    pub fn shed(&mut self) {
+        self.spare.truncate(self.spare.len() / 2);
+    }
+
+    pub fn has_held_back(&self) -> bool {
+        !self.held_back.is_empty()
+    }
+
+    pub fn held_back_len(&self) -> usize {
+        self.held_back.len()
+    }
+
+    /// Returns whether any held-back batch could run.
+    pub fn may_answer_held_back(&self, io: &ShardIo) -> bool {
+        self.held_back.queues().any(|queue| has_room_for_answers(io, queue))
+    }
+
+    /// Takes the next held-back batch that is due. Returns `None` under backpressure.
+    fn next_held_back(
+        &mut self,
+        env: &Env,
+        gates: &mut Gates,
+        io: &ShardIo,
+        is_due: impl Fn(&Queue) -> bool,
+    ) -> Option<(usize, Box<Batch>)> {
+        if !self.has_held_back()
+            || backpressure::is_outbox_full(env, io)
+            || gates.log_backpressure
+            || is_memory_full(env, gates)
+        {
+            return None;
+        }
+        self.held_back.take_next(|queue| is_due(queue) && has_room_for_answers(io, queue))
+    }
+
+    /// Returns the batches that wait for their clients to read.
+    pub fn kept(&self) -> impl Iterator<Item = &Batch> {
+        self.unread.batches()
+    }
+
+    /// Starts holding back the commands of a client that is not reading its replies.
+    pub fn hold_commands_of(&mut self, client: Author) {
+        self.unread.begin(client);
+    }
+
+    pub fn release_commands_of(&mut self, client: Author) {
+        if let Some(batch) = self.unread.end(client) {
+            self.held_back.put_back(client.0, batch);
+        }
+    }
+}
+
+fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
+    Origin {
+        socket: client.socket,
+        sequence,
+        database: call.database as u16,
+        proto: call.proto,
+        touches: call.touches,
+        tracks: call.tracks,
+        from_primary: call.applied,
+        heavy: client.is_heavy(),
+        routing: call.routing,
+    }
+}
+
+/// Returns whether the queue's shard has received enough of its answers for more of its held-back commands to run. Each
+/// answer can be large, since a batch runs until its replies are.
+fn has_room_for_answers(io: &ShardIo, queue: &Queue) -> bool {
+    queue.waits_only_for_slices() || io.untaken(queue.from) <= MAX_ANSWERS_IN_FLIGHT
+}

@@ -1,0 +1,127 @@
+//! The client's side of a command that cannot run at once on its own shard: it waits for locks, checks out keys from
+//! other shards, or gets its reply in a returned batch.
+
+use crate::resp::{Args, Mark};
+use crate::session::batch::Batch;
+use crate::session::client::{Client, PauseReason};
+use crate::shard::pipeline::Step;
+use crate::shard::pipeline::call::Call;
+use crate::shard::transactions::Waiter;
+use crate::shard::{Shard, ShardIo};
+use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
+use crate::transaction::locks::{Claims, Mode};
+
+impl Shard {
+    /// Runs a command with keys on several shards, by checking the keys out to this shard.
+    pub(in crate::shard) fn execute_cross_shard(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) -> Step {
+        if !client.output.replies.is_empty() {
+            client.paused_by.add(PauseReason::BARRIER);
+            return Step::Wait;
+        }
+        let mut plan = Plan::new(&self.env.slots, client.socket);
+        plan.command(&self.data.keyspace, self.env.commands.get(call.id), args, call.database);
+        let batch = self.batches.batch_of(client, call, 0, args);
+        self.start_transaction(io, client, plan, batch);
+        Step::Done
+    }
+
+    /// Runs a single cross-shard command whose keys have been checked out.
+    pub(in crate::shard) fn run_checked_out_command(&mut self, io: &mut ShardIo, client: &mut Client, batch: &Batch) {
+        let start = client.reply_start();
+        self.metrics.begin_command();
+        for request in &batch.requests {
+            if let Some(call) = Call::of_request(&self.env.commands, request, true) {
+                let call = Call { blocks: true, ..call };
+                self.execute_blocking(io, client, &call, &batch.args(request));
+            }
+        }
+        if client.blocked.is_none() && std::mem::take(&mut client.output.muted) {
+            client.drop_reply(start);
+        }
+        self.clients.mark_for_flush(client);
+        self.clients.resume(&self.env.commands, client, PauseReason::TRANSACTION);
+    }
+
+    /// Queues a command until its locked keys on this shard are free.
+    #[cold]
+    pub(in crate::shard) fn defer_here(&mut self, client: &mut Client, call: &Call, args: &Args<'_>) {
+        let sequence = client.output.replies.wait(self.env.id, client.output.muted);
+        let batch = self.batches.batch_of(client, call, sequence, args);
+        client.output.replies.add_request_bytes(batch.held_bytes());
+        self.defer(self.env.id, batch);
+        client.limit_replies();
+    }
+
+    /// Makes a batch wait for the locks on all its keys.
+    #[cold]
+    pub(in crate::shard) fn defer(&mut self, from: usize, batch: Box<Batch>) {
+        let mut claims = Claims::new();
+        for request in &batch.requests {
+            let command = self.env.commands.get(request.command);
+            for_each_lock(command, &batch.args(request), self.data.keyspace.hasher(), |key, mode| {
+                claims.add(key, mode)
+            });
+        }
+        for watched in batch.block.iter().flat_map(|block| &block.watched) {
+            claims.add(lock_key(watched.hash), Mode::Shared);
+        }
+        self.transactions.locks.acquire(
+            &mut self.gates,
+            &mut self.metrics.stats.counters,
+            &claims,
+            Waiter::Commands { from, batch },
+        );
+    }
+
+    /// Passes another shard's replies to the clients that wait for them.
+    pub(in crate::shard) fn deliver_replies(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
+        if !batch.is_heavy() {
+            self.fairness.note_light_client();
+        }
+        if let Some(block) = &batch.block {
+            self.deliver_block(io, &batch, &block.verdict);
+            return self.batches.recycle(batch);
+        }
+        let mut start = Mark::default();
+        for (request, response) in batch.requests.iter().zip(&batch.responses) {
+            if response.deferred {
+                continue;
+            }
+            let range = start..response.end;
+            start = response.end;
+            self.metrics.record(request.command, response);
+            self.with_connection(request.origin.socket, |shard, connection| {
+                let client = &mut connection.client;
+                client.traffic.usage.add(response.nanoseconds);
+                if shard.metrics.observes(response.nanoseconds) {
+                    let args = batch.args(request);
+                    shard.metrics.observe(
+                        &shard.env,
+                        client,
+                        request.command,
+                        &args,
+                        response.nanoseconds,
+                        response.reply_bytes as usize,
+                    );
+                }
+                shard.clients.ensure_output_buffer(client);
+                let wanted = client.output.replies.answer(
+                    request.origin.sequence,
+                    &batch.replies,
+                    range,
+                    &mut client.output.ready,
+                );
+                client.output.overflowed |= response.too_large && wanted;
+                client.output.reply_needs_fsync |= response.reply_needs_fsync;
+                shard.clients.on_remote_reply(&shard.env.commands, client);
+            });
+        }
+        self.batches.recycle(batch);
+    }
+}

@@ -1,0 +1,254 @@
+//! The owner's side of a batch: runs other shards' commands on this shard's keys, and returns the replies.
+
+use crate::journal::log::LogBlock;
+use crate::keyspace::{KeyHash, Keyspace};
+use crate::resp::{Args, Out};
+use crate::runtime::REPLICATION;
+use crate::session::batch::{Batch, Request, Response};
+use crate::shard::data::eviction::is_memory_full;
+use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_A_TURN_BYTES};
+use crate::shard::mesh::backpressure;
+use crate::shard::mesh::held_back::Queue;
+use crate::shard::pipeline::call::{Call, Route};
+use crate::shard::pipeline::{Dispatch, lookahead};
+use crate::shard::scripts::is_script;
+use crate::shard::{Message, Shard, ShardIo};
+use crate::slots;
+use crate::tracking::Reader;
+
+impl Shard {
+    /// Runs a batch from another shard, or holds it back.
+    pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
+        // Data commands check for full memory themselves.
+        let may_wait = self.batches.has_held_back() || is_script(&self.env, &batch);
+        let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
+            && !(may_wait && is_memory_full(&self.env, &mut self.gates));
+        let may_run = is_free && (!batch.is_heavy() || self.fairness.may_run_heavy(&self.batches, self.env.now_ms));
+        match self.batches.held_back.arrive(from, batch, may_run) {
+            Some(batch) if batch.is_heavy() => drop(self.run_in_slice(io, from, batch)),
+            Some(batch) => {
+                self.fairness.note_light_client();
+                self.run_requests(io, from, batch, u64::MAX);
+            }
+            None if is_free && self.batches.held_back.len() > HEAVY_BATCHES_WAITING => {
+                if let Some((from, oldest)) = self.batches.held_back.take_next(Queue::waits_only_for_slices) {
+                    self.run_requests(io, from, oldest, u64::MAX);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Runs the held-back batches that delay light clients or a slot move, stopping at the first that does not finish.
+    pub(in crate::shard) fn run_held_back(&mut self, io: &mut ShardIo) {
+        let is_moving = self.gates.moving;
+        while let Some((from, batch)) =
+            self.batches.next_held_back(&self.env, &mut self.gates, io, |queue| is_moving || queue.has_light())
+            && self.run_requests(io, from, batch, u64::MAX)
+        {}
+    }
+
+    /// Runs the held-back batches of heavy clients until the slice ends.
+    pub(in crate::shard) fn run_heavy_batches(&mut self, io: &mut ShardIo) {
+        while self.fairness.has_slice_left()
+            && let Some((from, batch)) =
+                self.batches.next_held_back(&self.env, &mut self.gates, io, |queue| !queue.has_light())
+            && self.run_in_slice(io, from, batch)
+        {}
+    }
+
+    /// Runs a heavy batch for the rest of the slice. Returns whether the whole batch was processed.
+    fn run_in_slice(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) -> bool {
+        self.metrics.begin_command();
+        let began = self.metrics.command_began();
+        let is_done = self.run_requests(io, from, batch, self.fairness.slice_end(&self.metrics));
+        self.fairness.charge(self.metrics.nanoseconds_since(began));
+        is_done
+    }
+
+    /// Executes another shard's batch until the clock reaches `slice_end`. Returns whether the whole batch was
+    /// processed.
+    fn run_requests(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>, slice_end: u64) -> bool {
+        if batch.responses.is_empty() {
+            self.metrics.stats.counters.remote_commands_executed += batch.requests.len() as u64;
+        }
+        if batch.block.is_some() {
+            self.run_whole(io, from, batch);
+            return true;
+        }
+        if is_script(&self.env, &batch) {
+            self.on_script(io, from, batch);
+            return true;
+        }
+        let is_done = self.run_or_defer(io, from, &mut batch, slice_end);
+        if !batch.is_executed() {
+            self.batches.held_back.put_back(from, batch);
+            return false;
+        }
+        self.answer_batch(io, from, batch);
+        is_done
+    }
+
+    /// Runs a block or a postponed command as a unit. Any other waiting commands of its client arrived later.
+    pub(in crate::shard) fn run_whole(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
+        if self.transactions.postponed.must_wait(&self.env, &self.gates, from, &batch.requests) {
+            return self.transactions.postpone_batch(from, batch);
+        }
+        if self.gates.locks {
+            return self.defer(from, batch);
+        }
+        self.run_batch(io, from, &mut batch);
+        self.answer_batch(io, from, batch);
+    }
+
+    /// Executes a batch whose locks are held, or a block that needs none.
+    pub(in crate::shard) fn run_batch(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch) {
+        self.metrics.begin_command();
+        if batch.block.is_some() && !self.check_block(io, batch) {
+            return;
+        }
+        let is_block = batch.block.is_some();
+        if is_block {
+            self.data.begin_block(LogBlock::default());
+        }
+        self.run_each(batch, |shard, request, args, out| Some(shard.run_request(io, from, request, args, out)));
+        if is_block {
+            let block = self.data.log.leave_block();
+            self.data.log.enter_block(block);
+        }
+    }
+
+    /// Executes at least one remote command, stopping at `slice_end`. If memory fills up or the replies grow large, the
+    /// remainder moves to a new batch that waits for eviction or the next tick. Returns whether there is no such
+    /// remainder.
+    fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch, slice_end: u64) -> bool {
+        self.metrics.begin_command();
+        let slice_end = slice_end.max(self.metrics.command_began());
+        let mut rest: Option<Box<Batch>> = None;
+        self.run_each(batch, |shard, request, args, out| {
+            let is_enough = out.len() > OUTPUT_A_TURN_BYTES
+                || shard.gates.full && shard.evictor().has_filled_memory(request.command);
+            if rest.is_some() || is_enough {
+                let rest = rest.get_or_insert_with(|| shard.batches.take());
+                rest.push(request.origin, request.command, args, request.slot);
+            } else if shard.metrics.command_began() > slice_end {
+                return None;
+            } else if !shard.defer_if_needed(from, request, args) {
+                return Some(shard.run_request(io, from, request, args, out));
+            }
+            Some(Response { end: out.end(), deferred: true, ..Response::default() })
+        });
+        let is_done = rest.is_none();
+        if let Some(rest) = rest {
+            self.batches.held_back.put_back(from, rest);
+        }
+        is_done
+    }
+
+    /// Moves a command to a waiting batch if its client is not reading, or if a pause or lock applies, possibly since
+    /// the previous command. Returns whether it did.
+    #[inline]
+    fn defer_if_needed(&mut self, from: usize, request: &Request, args: &Args<'_>) -> bool {
+        if !self.batches.unread.is_empty() && self.batches.unread.try_hold(from, request, args) {
+            return true;
+        }
+        let pauses = self.gates.paused
+            && self.transactions.postponed.must_wait(&self.env, &self.gates, from, std::slice::from_ref(request));
+        if !pauses
+            && (!self.gates.locks
+                || self.transactions.locks.are_free(
+                    self.env.commands.get(request.command),
+                    args,
+                    self.data.keyspace.hasher(),
+                ))
+        {
+            return false;
+        }
+        let mut waiting = self.batches.take();
+        waiting.push(request.origin, request.command, args, request.slot);
+        if pauses {
+            self.transactions.postpone_batch(from, waiting);
+        } else {
+            self.defer(from, waiting);
+        }
+        true
+    }
+
+    /// Runs a batch's unanswered commands until `run` returns `None`, prefetching their keys in groups.
+    fn run_each(
+        &mut self,
+        batch: &mut Batch,
+        mut run: impl FnMut(&mut Shard, &Request, &Args<'_>, &mut Out) -> Option<Response>,
+    ) {
+        let mut done = batch.responses.len();
+        while done < batch.requests.len() && done == batch.responses.len() {
+            let next = prefetch_keys(&self.dispatch, &self.data.keyspace, batch, done);
+            batch.execute_while(done..next, |request, args, out| run(self, request, args, out));
+            done = next;
+        }
+    }
+
+    /// Runs one batched command, then the key-change hooks.
+    #[inline]
+    pub(in crate::shard) fn run_request(
+        &mut self,
+        io: &mut ShardIo,
+        from: usize,
+        request: &Request,
+        args: &Args<'_>,
+        out: &mut Out,
+    ) -> Response {
+        let Some(call) = Call::of_request(&self.env.commands, request, false) else {
+            unreachable!("only data commands are sent to other shards");
+        };
+        let response = self.run_handler(&call, args, out);
+        if !self.data.keyspace.changes.is_empty() {
+            self.process_request_changes(io, (from, request.origin.socket), request.origin.sequence);
+        }
+        if call.tracks {
+            self.remember_reads(io, &call, args, Reader::new(from, request.origin.socket, request.origin.sequence));
+        }
+        if from == REPLICATION {
+            // Normally the client's shard counts a command, but the control executor keeps no command statistics.
+            self.metrics.record(call.id, &response);
+            if self.metrics.slots.is_enabled() {
+                self.metrics.count_applied_for_slot(&self.env, call.id, args, response.nanoseconds);
+            }
+        }
+        response
+    }
+
+    /// Returns an executed batch to the shard that sent it.
+    pub(in crate::shard) fn answer_batch(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
+        if from == self.env.id {
+            self.deliver_replies(io, batch);
+        } else {
+            io.post(from, Message::Replies(batch));
+        }
+    }
+}
+
+/// Prefetches the keys of the next requests, so that the cache misses overlap. Returns the end of the prefetched
+/// range.
+fn prefetch_keys(dispatch: &Dispatch, keyspace: &Keyspace, batch: &mut Batch, from: usize) -> usize {
+    let next = batch.requests.len().min(from + lookahead::COMMANDS);
+    let database = batch.requests[from].origin.database;
+    let mut hashes = [KeyHash::default(); lookahead::COMMANDS];
+    let mut count = 0;
+    for at in from..next {
+        let request = batch.requests[at];
+        let Route::One(index) = dispatch.route(request.command) else { continue };
+        let args = batch.args(&request);
+        let Some(key) = args.opt(index.into()) else { continue };
+        let hash = keyspace.hash(key, request.slot.unwrap_or_else(|| slots::slot_of(key)));
+        batch.requests[at].hash = Some(hash);
+        if request.origin.database == database {
+            hashes[count] = hash;
+            count += 1;
+        }
+    }
+    if count > 1 {
+        keyspace.prefetch(database.into(), &hashes[..count]);
+    }
+    next
+}

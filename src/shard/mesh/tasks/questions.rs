@@ -1,0 +1,130 @@
+//! Questions: closures that a task runs on a shard, and their answers.
+//!
+//! A closure runs on the target shard between two commands. Its result comes back as a message, so nothing is shared.
+
+use std::any::Any;
+use std::future::Future;
+use std::marker::PhantomData;
+use std::rc::Rc;
+
+use slab::Slab;
+
+use crate::runtime::Core;
+use crate::runtime::task::Sender;
+use crate::shard::control::Control;
+use crate::shard::mesh::message::Job;
+use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
+
+/// The tasks of one shard that wait for a [`Message::Answer`].
+#[derive(Default)]
+pub struct Questions {
+    /// Indexed by the answer's token.
+    waiting: Slab<Sender<Box<dyn Any + Send>>>,
+}
+
+impl Questions {
+    /// Passes an answer to the task that asked.
+    pub fn deliver(&mut self, token: usize, value: Box<dyn Any + Send>) {
+        if let Some(question) = self.waiting.try_remove(token) {
+            question.send(value);
+        }
+    }
+}
+
+/// Runs `f` on one shard and returns its result. Yields `None` only if the process exits first.
+pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static>(
+    core: &Rc<Core<Shard>>,
+    to: usize,
+    f: F,
+) -> impl Future<Output = Option<R>> + use<R, F> {
+    question(core, to, |shard, io, answer| {
+        let value = f(shard, io);
+        answer.send_from_shard(&shard.env, &mut shard.questions, io, value);
+    })
+}
+
+/// Runs `f` on every shard concurrently. Returns the answers in shard order.
+pub async fn on_all<R: Send + 'static>(
+    core: &Rc<Core<Shard>>,
+    f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+) -> Vec<R> {
+    let shards = core.with(|shard, _| shard.env.shards());
+    let questions: Vec<_> = (0..shards).map(|shard| ask(core, shard, f.clone())).collect();
+    let mut answers = Vec::with_capacity(shards);
+    for question in questions {
+        answers.extend(question.await);
+    }
+    answers
+}
+
+/// Runs a task on one shard and returns its result. Yields `None` only if the process exits first.
+pub fn ask_task<R, W, F>(core: &Rc<Core<Shard>>, to: usize, work: F) -> impl Future<Output = Option<R>> + use<R, W, F>
+where
+    R: Send + 'static,
+    W: Future<Output = R> + 'static,
+    F: FnOnce(Rc<Core<Shard>>) -> W + Send + 'static,
+{
+    question(core, to, |shard, _, answer| {
+        let Some((core, tasks)) = shard.env.executor() else { return };
+        tasks.spawn(async move {
+            let value = work(core.clone()).await;
+            core.with(|shard, io| answer.send_from_shard(&shard.env, &mut shard.questions, io, value));
+        });
+    })
+}
+
+/// Queries the control executor, which may answer immediately or later. Yields `None` if the process exits first.
+pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
+    core: &Rc<Core<Shard>>,
+    question: F,
+) -> impl Future<Output = Option<R>> + use<R, F> {
+    let answer = core.with(|shard, io| {
+        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
+        let answer = Answer { shard: shard.env.id, token: shard.questions.waiting.insert(sender), of: PhantomData };
+        send_to_control(io, question(answer));
+        receiver
+    });
+    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
+}
+
+/// Runs `f` on one shard. `f` may answer immediately or later.
+pub(super) fn question<R, F>(core: &Rc<Core<Shard>>, to: usize, f: F) -> impl Future<Output = Option<R>> + use<R, F>
+where
+    R: Send + 'static,
+    F: FnOnce(&mut Shard, &mut ShardIo, Answer<R>) + Send + 'static,
+{
+    let answer = core.with(|shard, io| {
+        let (sender, receiver) = core.tasks.oneshot::<Box<dyn Any + Send>>();
+        let answer = Answer { shard: shard.env.id, token: shard.questions.waiting.insert(sender), of: PhantomData };
+        let job: Job = Box::new(move |shard, io| f(shard, io, answer));
+        if to == shard.env.id {
+            job(shard, io)
+        } else {
+            io.post(to, Message::Question(job))
+        }
+        receiver
+    });
+    async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
+}
+
+/// The handle for answering a question from a shard.
+pub struct Answer<R> {
+    shard: usize,
+    token: usize,
+    of: PhantomData<fn(R)>,
+}
+
+impl<R: Send + 'static> Answer<R> {
+    pub fn send(self, io: &mut ShardIo, value: R) {
+        io.post(self.shard, Message::Answer { token: self.token, value: Box::new(value) });
+    }
+
+    /// Answers from a shard. If that shard asked the question, delivers directly, since no executor posts to itself.
+    pub(super) fn send_from_shard(self, env: &Env, questions: &mut Questions, io: &mut ShardIo, value: R) {
+        if self.shard == env.id {
+            questions.deliver(self.token, Box::new(value));
+        } else {
+            self.send(io, value);
+        }
+    }
+}

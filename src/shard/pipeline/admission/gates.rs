@@ -1,0 +1,71 @@
+//! The gates: flags that summarise the shard's rare states, so that admission can skip their checks with one branch.
+
+use crate::shard::Shard;
+use crate::shard::data::eviction::enforces_maxmemory;
+
+/// Flags for rare states. While all are off, they cost each command one branch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Gates {
+    pub monitors: bool,
+    /// Clients of this shard have tracking on.
+    pub tracking: bool,
+    pub paused: bool,
+    /// `maxmemory` is set.
+    pub memory_limit: bool,
+    /// Memory is too far above `maxmemory`, so commands that may allocate wait.
+    pub full: bool,
+    /// Some keys of this shard are locked.
+    pub locks: bool,
+    /// The node's role, or the state of its data, may forbid commands.
+    pub guarded: bool,
+    /// The control executor is lagging, so writers wait.
+    pub log_backpressure: bool,
+    /// Slots are about to move between shards, so new commands wait.
+    pub moving: bool,
+    /// `cluster-enabled`: commands may be for another node.
+    pub cluster: bool,
+    /// Replies wait for fsync. Commands do not.
+    pub unsaved: bool,
+}
+
+impl Gates {
+    #[inline]
+    pub fn any(self) -> bool {
+        self.cluster | self.any_rare()
+    }
+
+    /// Returns whether any gate other than `cluster` is on. Cluster mode has its own fast path.
+    #[inline]
+    pub fn any_rare(self) -> bool {
+        self.monitors
+            | self.tracking
+            | self.paused
+            | self.memory_limit
+            | self.full
+            | self.locks
+            | self.guarded
+            | self.log_backpressure
+            | self.moving
+    }
+}
+
+impl Shard {
+    /// Recomputes the gates from the shard's state.
+    pub fn set_gates(&mut self) {
+        self.gates = Gates {
+            monitors: self.monitors.any(),
+            tracking: self.caching.clients > 0,
+            paused: self.pauses.is_paused(),
+            memory_limit: enforces_maxmemory(&self.env),
+            full: self.gates.full,
+            locks: !self.transactions.locks().is_idle(),
+            guarded: self.env.is_guarded(),
+            log_backpressure: self.gates.log_backpressure,
+            moving: self.slot_moves.is_on(),
+            cluster: self.env.config.cluster_enabled,
+            unsaved: self.env.config.syncs_always() || self.data.unsaved.is_waited_for(),
+        };
+        let watches = self.watches_keys();
+        self.data.keyspace.changes.set_recording(watches);
+    }
+}

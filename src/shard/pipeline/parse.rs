@@ -1,0 +1,224 @@
+//! Parsing: cuts a client's input into commands and executes them one by one, until the client pauses or its turn ends.
+
+use super::Step;
+use super::lookahead::Known;
+use crate::base::clock;
+use crate::commands::Error;
+use crate::config::Config;
+use crate::resp::parser::{Limits, Parsed};
+use crate::session::client::{Client, Connection, Input, PauseReason};
+use crate::session::table::ClientTable;
+use crate::shard::limits::{COMMANDS_A_TURN, MAX_STRING_BYTES, OUTPUT_A_TURN_BYTES};
+use crate::shard::{Shard, ShardIo};
+
+/// Why parsing stopped.
+enum Stop {
+    /// The remaining input is an incomplete command, or may not run yet.
+    Rest,
+    /// A large value begins `header` bytes into the remaining input.
+    Large { header: usize },
+}
+
+/// The limits that end a client's turn.
+#[derive(Clone, Copy)]
+struct Turn {
+    /// The value of [`Client::written_bytes`] beyond which the turn ends.
+    enough_bytes: usize,
+    /// Deadline in clock ticks; `u64::MAX` for a light client.
+    slice_end: u64,
+}
+
+impl Shard {
+    /// Takes a client's input and executes the commands that it completes.
+    pub(in crate::shard) fn receive(&mut self, io: &mut ShardIo, connection: &mut Connection, data: &[u8]) {
+        let mut data = data;
+        if connection.client.paused_by.has(PauseReason::ENDING) {
+            return;
+        }
+        if !data.is_empty() && !connection.client.paused_by.any() {
+            self.fairness.schedule_input(&self.batches, self.env.now_ms, &mut connection.client);
+        }
+        if let Some(large) = connection.input.parser.large()
+            && !large.is_full()
+        {
+            let taken = large.fill(data);
+            data = &data[taken..];
+            if !large.is_full() {
+                return;
+            }
+        }
+        if connection.client.paused_by.any() {
+            return connection.input.bytes.append(data);
+        }
+        let mut stop = if connection.input.bytes.is_empty() {
+            let (consumed, stop) = self.run_turn(io, connection, data);
+            connection.input.bytes.append(&data[consumed..]);
+            stop
+        } else {
+            connection.input.bytes.append(data);
+            self.run_buffered(io, connection)
+        };
+        // A large value has begun: the bytes after its header belong to it.
+        while let Stop::Large { header } = stop
+            && let Some(large) = connection.input.parser.large()
+        {
+            let taken = large.fill(&connection.input.bytes[header..]);
+            connection.input.bytes.remove(header..header + taken);
+            stop = if large.is_full() { self.run_buffered(io, connection) } else { Stop::Rest };
+        }
+    }
+
+    /// Runs a turn over the input that the connection has buffered.
+    fn run_buffered(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Stop {
+        let mut bytes = std::mem::take(&mut connection.input.bytes);
+        let (consumed, stop) = self.run_turn(io, connection, &bytes);
+        bytes.remove(0..consumed);
+        connection.input.bytes = bytes;
+        stop
+    }
+
+    /// Executes the commands in `bytes` and charges the client for their time. Returns the bytes consumed and why
+    /// parsing stopped.
+    fn run_turn(&mut self, io: &mut ShardIo, connection: &mut Connection, bytes: &[u8]) -> (usize, Stop) {
+        self.metrics.begin_command();
+        let client = &mut connection.client;
+        let (began, is_heavy) = (self.metrics.command_began(), client.is_heavy());
+        if client.output.replies.is_empty() && client.output.ready.is_empty() {
+            client.output.pipeline_began_ms = Some(self.env.now_ms);
+        } else if !is_heavy {
+            client.output.pipeline_began_ms = None;
+        }
+        let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
+        let turn = Turn { enough_bytes: client.written_bytes() + OUTPUT_A_TURN_BYTES, slice_end };
+        let stopped = self.parse_and_execute(io, connection, bytes, turn);
+        let nanoseconds = self.metrics.nanoseconds_since(began);
+        connection.client.traffic.usage.add(nanoseconds);
+        if is_heavy {
+            self.fairness.charge(nanoseconds);
+        }
+        stopped
+    }
+
+    /// Executes the commands in `bytes` until the client pauses or its turn ends.
+    fn parse_and_execute(
+        &mut self,
+        io: &mut ShardIo,
+        connection: &mut Connection,
+        bytes: &[u8],
+        turn: Turn,
+    ) -> (usize, Stop) {
+        let Connection { input: Input { parser, parsed, .. }, client } = connection;
+        let mut at = 0;
+        let mut commands = 0;
+        let mut limits = request_limits(&self.env.config, client);
+        while !client.paused_by.any() {
+            let rest = &bytes[at..];
+            if turn.slice_end < u64::MAX && commands > 0 && !rest.is_empty() && clock::ticks() > turn.slice_end {
+                self.fairness.enqueue(client);
+                break;
+            }
+            if parsed.is_none() && client.session.is_authenticated() && parser.is_idle() {
+                let (length, count) = self.run_ahead(io, client, rest, &limits, turn);
+                at += length;
+                commands += count;
+                if count > 0 {
+                    end_turn(&mut self.clients, client, commands, turn.enough_bytes);
+                    continue;
+                }
+                if client.paused_by.any() {
+                    break;
+                }
+            }
+            let length = match parsed.take() {
+                Some(length) => length,
+                None => {
+                    limits.authenticated = client.session.is_authenticated();
+                    match parser.parse(rest, &limits) {
+                        Ok(Parsed::Command { consumed }) => consumed,
+                        Ok(Parsed::Nothing { consumed }) => {
+                            at += consumed;
+                            continue;
+                        }
+                        Ok(Parsed::Incomplete) => break,
+                        Ok(Parsed::Large { header }) => return (at, Stop::Large { header }),
+                        Err(error) => {
+                            self.clients.end_with_error(
+                                &mut self.metrics.stats,
+                                client,
+                                &Error::concat(&[b"ERR ", &error.message()]),
+                            );
+                            parser.reset();
+                            return (bytes.len(), Stop::Rest);
+                        }
+                    }
+                }
+            };
+            match self.execute(io, client, &parser.args(rest), Known::default()) {
+                Step::Done | Step::Queued => {
+                    at += length;
+                    parser.reset();
+                }
+                Step::Wait => {
+                    *parsed = Some(length);
+                    break;
+                }
+            }
+            commands += 1;
+            client.traffic.commands += 1;
+            end_turn(&mut self.clients, client, commands, turn.enough_bytes);
+        }
+        (at, Stop::Rest)
+    }
+
+    /// Parses several commands ahead and executes them until the turn ends. Returns the number of bytes and commands
+    /// consumed.
+    fn run_ahead(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        bytes: &[u8],
+        limits: &Limits,
+        turn: Turn,
+    ) -> (usize, usize) {
+        let mut ahead = self.dispatch.lookahead.take().unwrap_or_default();
+        ahead.read(&self.env, &self.dispatch, &self.data.keyspace, client.session.database, bytes, limits);
+        let (mut length, mut count) = (0, 0);
+        while count < ahead.len()
+            && !client.paused_by.any()
+            && client.written_bytes() <= turn.enough_bytes
+            && self.metrics.command_began() <= turn.slice_end
+        {
+            let (args, known) = ahead.get(count, bytes);
+            if let Step::Wait = self.execute(io, client, &args, known) {
+                break;
+            }
+            length = ahead.end(count);
+            count += 1;
+        }
+        client.traffic.commands += count as u64;
+        ahead.clear();
+        self.dispatch.lookahead = Some(ahead);
+        (length, count)
+    }
+}
+
+/// Ends the client's turn once it has run `COMMANDS_A_TURN` commands or its output has passed `enough`.
+#[inline]
+fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, enough: usize) {
+    // Local replies also queue up after a pending reply from another shard.
+    client.limit_replies();
+    if (commands >= COMMANDS_A_TURN || client.written_bytes() > enough) && !client.paused_by.any() {
+        client.paused_by.add(PauseReason::TURN);
+        clients.schedule(client.socket);
+    }
+}
+
+fn request_limits(config: &Config, client: &Client) -> Limits {
+    Limits {
+        // Accept any length that the primary has accepted.
+        max_bulk_bytes: if client.session.modes.from_primary { MAX_STRING_BYTES } else { config.max_bulk_bytes() },
+        max_inline_bytes: config.proto_inline_max_size as usize,
+        authenticated: client.session.is_authenticated(),
+        ..Limits::default()
+    }
+}

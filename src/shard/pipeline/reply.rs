@@ -1,0 +1,102 @@
+//! Replies that no command handler decides: muted replies (CLIENT REPLY), and the errors of refused commands.
+//!
+//! Handlers write straight into the client's output. `session/reply_queue.rs` keeps the replies in order, and
+//! `clients/output.rs` sends them at the end of the tick.
+
+use super::Step;
+use super::lookahead::Known;
+use crate::commands::Error;
+use crate::commands::clients::ReplyMode;
+use crate::commands::lookup::CommandId;
+use crate::resp::Args;
+use crate::session::client::{Client, PauseReason};
+use crate::shard::transactions::multi::aborted_by;
+use crate::shard::{Shard, ShardIo};
+
+impl Shard {
+    /// Executes a parsed command in the client's reply mode.
+    #[inline]
+    pub(super) fn execute(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>, known: Known) -> Step {
+        if client.session.reply_mode == ReplyMode::On {
+            return self.check_and_execute(io, client, args, known);
+        }
+        self.execute_muted(io, client, args)
+    }
+
+    /// Executes a command and drops its reply, for CLIENT REPLY OFF or SKIP.
+    #[cold]
+    fn execute_muted(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>) -> Step {
+        let start = client.reply_start();
+        let mode = client.session.reply_mode;
+        if mode == ReplyMode::Skip {
+            client.session.reply_mode = ReplyMode::On;
+        }
+        client.output.muted = true;
+        let step = self.check_and_execute(io, client, args, Known::default());
+        // CLIENT REPLY ON does reply, and so does RESET if replies were off.
+        if client.output.muted {
+            client.drop_reply(start);
+            client.output.muted =
+                client.paused_by.has(PauseReason::WORKING) || client.paused_by.has(PauseReason::BLOCKED);
+            self.pubsub.flush_deferred(&mut self.clients, client);
+            if matches!(step, Step::Wait) {
+                client.session.reply_mode = mode;
+            }
+        }
+        step
+    }
+
+    /// Refuses a command before it runs.
+    #[cold]
+    pub(in crate::shard) fn reject(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        error: &Error,
+    ) -> Step {
+        self.metrics.stats.record_rejected(id.index());
+        self.refuse_command(io, client, Some(id), error);
+        Step::Done
+    }
+
+    /// Refuses a command with a redirection.
+    pub(in crate::shard) fn reject_with_redirect(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        error: &Error,
+    ) -> Step {
+        if id != self.dispatch.exec_id {
+            return self.reject(io, client, id, error);
+        }
+        // Not wrapped in EXECABORT like other refusals: the client has to recognise it.
+        self.metrics.stats.record_rejected(id.index());
+        self.forget_block(client);
+        self.unwatch(io, client);
+        self.clients.reply_error(&mut self.metrics.stats, client, error);
+        Step::Done
+    }
+
+    /// Replies to a refused command. Inside MULTI this fails the block, and a refused EXEC discards it.
+    pub(super) fn refuse_command(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: Option<CommandId>,
+        error: &Error,
+    ) {
+        client.session.end_asking();
+        if let Some(multi) = &mut client.block.queued {
+            multi.fail();
+        }
+        if id == Some(self.dispatch.exec_id) {
+            self.forget_block(client);
+            self.unwatch(io, client);
+            let error = aborted_by(error);
+            return self.clients.reply_error(&mut self.metrics.stats, client, &error);
+        }
+        self.clients.reply_error(&mut self.metrics.stats, client, error);
+    }
+}

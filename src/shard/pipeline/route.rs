@@ -1,0 +1,183 @@
+//! Routing: sends an admitted command to the MULTI queue, to a server handler, or to the shards that own its keys.
+
+use super::call::{Call, Route};
+use super::{Dispatch, Request, Step};
+use crate::commands::lookup::CommandId;
+use crate::commands::sort::uses_pattern_keys;
+use crate::commands::{Command, Error, Flags, Handler, keys};
+use crate::observe::stats::Counters;
+use crate::resp::Args;
+use crate::session::client::Client;
+use crate::shard::limits::OUTBOX_BATCHES;
+use crate::shard::mesh::batches::Gathered;
+use crate::shard::transactions::multi::NOT_IN_BLOCK;
+use crate::shard::{Env, Shard, ShardIo};
+use crate::slots;
+
+/// Where a command's keys are, for routing.
+enum Location {
+    /// On this shard, or the command has no keys.
+    Here,
+    There(usize),
+    /// On several shards.
+    Many,
+    /// On this shard, and the command may block on them.
+    Blocks,
+    /// Determined by the data: SORT with BY or GET patterns.
+    Elsewhere,
+}
+
+impl Shard {
+    /// Executes or queues a command that has been admitted.
+    #[inline(always)]
+    pub(in crate::shard) fn execute_command(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        request: &Request<'_>,
+    ) -> Step {
+        let Request { id, command, args, known } = *request;
+        client.traffic.last_command = Some(id);
+        client.wrote |= command.flags.has(Flags::WRITE);
+        if client.session.modes.any()
+            && let Some(step) = self.queue_in_multi(io, client, request)
+        {
+            return step;
+        }
+        match command.handler {
+            Handler::Data(handler) => {
+                let call =
+                    Call { hash: known.hash, ..Call::of(client, id, handler, client.touches(&self.env.commands, id)) };
+                self.execute_data(io, client, &call, args, known.slot)
+            }
+            Handler::Server(server) => {
+                self.execute_server(io, client, id, server, args);
+                Step::Done
+            }
+            // Unreachable in practice: a container without a subcommand fails the arity check.
+            Handler::Container => self.reject(io, client, id, &Error::Syntax),
+        }
+    }
+
+    /// Queues a command until EXEC if the client is in MULTI. Returns `None` if the command should run now.
+    #[cold]
+    fn queue_in_multi(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Option<Step> {
+        let Request { id, command, args, .. } = *request;
+        if client.session.modes.in_multi && !bypasses_multi_queue(command) {
+            let outcome = if command.flags.has(Flags::NO_MULTI) {
+                Err(NOT_IN_BLOCK)
+            } else {
+                self.enqueue(client, id, command, args)
+            };
+            if let Err(error) = outcome {
+                return Some(self.reject(io, client, id, &error));
+            }
+            self.clients.reply(&mut self.metrics.stats, client, |out| {
+                out.simple("QUEUED");
+                Ok(())
+            });
+            return Some(Step::Queued);
+        }
+        None
+    }
+
+    /// Runs a data command where its keys are.
+    #[inline]
+    fn execute_data(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+        slot: Option<u16>,
+    ) -> Step {
+        match locate(&self.env, &self.dispatch, &mut self.metrics.stats.counters, call.id, args, slot) {
+            Location::Here
+                if self.gates.locks
+                    && !self.transactions.locks.are_free(
+                        self.env.commands.get(call.id),
+                        args,
+                        self.data.keyspace.hasher(),
+                    ) =>
+            {
+                self.defer_here(client, call, args)
+            }
+            Location::Here => self.execute_here(io, client, call, args),
+            Location::There(shard) => {
+                let counters = &mut self.metrics.stats.counters;
+                counters.remote_commands_sent += 1;
+                if self.batches.gather(shard, client, call, args, slot) == Gathered::Full {
+                    self.batches.post(counters, io, shard);
+                }
+                if io.outbox_len(shard) > OUTBOX_BATCHES {
+                    self.clients.throttle(client);
+                }
+                client.limit_replies();
+            }
+            Location::Many => return self.execute_cross_shard(io, client, call, args),
+            Location::Elsewhere => self.sort_across_shards(client, call.id, args),
+            Location::Blocks if self.gates.locks => return self.execute_cross_shard(io, client, call, args),
+            Location::Blocks => {
+                let call = Call { blocks: true, ..*call };
+                self.execute_blocking(io, client, &call, args);
+            }
+        }
+        Step::Done
+    }
+}
+
+/// Finds the shard that owns a command's keys. `slot` is the slot of its single key, if already computed.
+#[inline]
+fn locate(
+    env: &Env,
+    dispatch: &Dispatch,
+    counters: &mut Counters,
+    id: CommandId,
+    args: &Args<'_>,
+    slot: Option<u16>,
+) -> Location {
+    let slots = &env.slots;
+    if slots.shard_count() == 1 {
+        return if matches!(dispatch.route(id), Route::Blocking) { Location::Blocks } else { Location::Here };
+    }
+    let at = |shard: usize| if shard == env.id { Location::Here } else { Location::There(shard) };
+    match dispatch.route(id) {
+        Route::Keyless => Location::Here,
+        Route::One(index) => {
+            let slot = slot.unwrap_or_else(|| slots::slot_of(args.get(index.into())));
+            at(slots.shard_of(slot))
+        }
+        Route::Many if uses_pattern_keys(env.commands.get(id).name, args) => Location::Elsewhere,
+        route @ (Route::Many | Route::Blocking) => {
+            let mut first = None;
+            let (mut several, mut first_slot, mut several_slots) = (false, None, false);
+            let has_all = slots.owns_all_slots(env.id);
+            let found = keys::for_each_key(env.commands.get(id), args, |index| {
+                if has_all && several_slots {
+                    return;
+                }
+                let slot = slots::slot_of(args.get(index));
+                let shard = slots.shard_of(slot);
+                several_slots |= *first_slot.get_or_insert(slot) != slot;
+                several |= *first.get_or_insert(shard) != shard;
+            });
+            counters.coordinated_commands += u64::from(several_slots);
+            match (found, several) {
+                (Ok(()), true) => Location::Many,
+                // A command may block only on its client's shard.
+                (Ok(()), false) if matches!(route, Route::Blocking) => match first.map_or(Location::Here, at) {
+                    Location::There(_) => Location::Many,
+                    _ => Location::Blocks,
+                },
+                // If the keys cannot be extracted, the handler reports the error.
+                (Ok(()), false) | (Err(_), _) => first.map_or(Location::Here, at),
+            }
+        }
+    }
+}
+
+/// Returns whether a command runs immediately inside MULTI instead of being queued.
+fn bypasses_multi_queue(command: &Command) -> bool {
+    use crate::commands::Server::{Discard, Exec, Quit, Reset};
+    matches!(command.handler, Handler::Server(Discard | Exec | Quit | Reset))
+}

@@ -1,0 +1,110 @@
+//! Running a data command over this shard's keys, for a client of this shard or of another.
+
+use super::call::Call;
+use crate::commands::Flags;
+use crate::keyspace::ExpiryMode;
+use crate::observe::stats::CallResult;
+use crate::resp::{Args, Out, Writer};
+use crate::session::batch::Response;
+use crate::session::client::Client;
+use crate::shard::mesh::backpressure;
+use crate::shard::{Shard, ShardIo};
+use crate::tracking::Reader;
+
+impl Shard {
+    /// Runs a command on the client's shard and records it.
+    #[inline]
+    pub(in crate::shard) fn execute_here(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) {
+        let response = self.run_here(io, client, call, args);
+        self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response);
+    }
+
+    /// Runs a command on the client's shard, then the key-change hooks.
+    #[inline(always)]
+    pub(in crate::shard) fn run_here(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) -> Response {
+        let response = if client.output.replies.is_empty() {
+            self.clients.ensure_output_buffer(client);
+            self.run_handler(call, args, &mut client.output.ready)
+        } else {
+            client.output.replies.stash(|out| self.run_handler(call, args, out))
+        };
+        client.output.overflowed |= response.too_large && !client.output.muted;
+        client.output.reply_needs_fsync |= response.reply_needs_fsync;
+        if call.visiting {
+            self.invalidate_borrowed(Some((self.env.id, client.socket)));
+        }
+        if !self.data.keyspace.changes.is_empty() {
+            self.process_key_changes(io, Some((self.env.id, client.socket)));
+            self.pubsub.flush_deferred(&mut self.clients, client);
+            backpressure::apply(&self.env, &mut self.clients, io, client);
+        }
+        if call.tracks {
+            let sequence = client.output.replies.next_sequence().wrapping_sub(1);
+            self.remember_reads(io, call, args, Reader::new(self.env.id, client.socket, sequence));
+        }
+        response
+    }
+
+    /// Runs a data command over this shard's keys.
+    pub(in crate::shard) fn run_handler(&mut self, call: &Call, args: &Args<'_>, out: &mut Out) -> Response {
+        let Call { id, proto, applied, .. } = *call;
+        let (start, bytes_before) = (out.end(), out.len());
+        // The replies of a block count as one reply.
+        let max_bytes =
+            if self.data.log.is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.max_reply_bytes);
+        let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
+        let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
+        let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
+        // Keys never expire for commands from the primary, even for reads that cache state in a value. A client's
+        // write, on a writable replica or one that a pause came too late for, expires keys normally.
+        let expiry_suspended = self.env.role.is_replica() || self.gates.paused;
+        let overrides_expiry_mode = expiry_suspended && (applied || self.env.commands.get(id).flags.has(Flags::WRITE));
+        if overrides_expiry_mode {
+            let mode = if applied { ExpiryMode::Ignored } else { ExpiryMode::Own };
+            self.data.keyspace.set_expiry_mode(mode);
+        }
+        let (outcome, changed) = match refused {
+            Ok(()) => {
+                let route = self.dispatch.route(id);
+                self.data.run(call, route, args, Writer::new(out, proto).with_limit(max_bytes), self.env.now_ms)
+            }
+            Err(error) => (Err(error), false),
+        };
+        if overrides_expiry_mode {
+            if changed && !applied && self.env.role.is_replica() {
+                self.data.note_own_expiries(&self.env, call, args);
+            }
+            self.data.reset_expiry_mode(&self.env, &self.pauses);
+        }
+        if let Err(error) = outcome {
+            if result == CallResult::Ok {
+                result = CallResult::Failed;
+            }
+            out.truncate(start);
+            Writer::new(out, proto).error(error.message());
+            self.metrics.stats.record_error(error.message());
+        }
+        let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
+        let too_large = out.len() > max_bytes;
+        if too_large {
+            out.truncate(start);
+        }
+        let reply_needs_fsync = self.gates.unsaved
+            && !applied
+            && self.data.reply_needs_fsync(&self.env, self.dispatch.route(call.id), call, args, changed);
+        let nanoseconds = self.metrics.lap();
+        Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, reply_needs_fsync }
+    }
+}
