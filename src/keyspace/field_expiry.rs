@@ -91,14 +91,17 @@ impl FieldExpiries {
     }
 }
 
-/// Returns the earliest field or member expiry of a value of any type.
+/// Returns the earliest field or member expiry of a value of any type. A type that returns an expiry here must also
+/// be handled by [`take_expired`], by the event that follows it, and by `note_fields`.
 #[inline]
 pub(super) fn earliest_of(value: ValueRef<'_>) -> Option<u64> {
     match value {
         ValueRef::Packed(Kind::Hash, bytes) => compact::earliest_expiry(bytes),
         ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry(),
         ValueRef::Object(Object::Set(set)) => set.earliest_expiry(),
-        ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
+        ValueRef::Str(_)
+        | ValueRef::Packed(Kind::String | Kind::List | Kind::Set | Kind::Zset | Kind::Stream, _)
+        | ValueRef::Object(Object::List(_) | Object::Zset(_) | Object::Stream(_)) => None,
     }
 }
 

@@ -10,32 +10,48 @@ use crate::types::{Encodings, Object};
 
 pub const STRING: u8 = 0;
 
+/// Returns the type bytes that are read as a value of this kind.
+const fn type_bytes(kind: Kind) -> &'static [u8] {
+    match kind {
+        Kind::String => &[STRING],
+        Kind::List => &[1, 10, 14, 18],
+        Kind::Set => &[2, 11, 20, set::EXPIRING],
+        Kind::Zset => &[3, 5, 12, 17],
+        Kind::Hash => &[4, 9, 13, 16, 22, 23, 24, 25],
+        Kind::Stream => &[15, 19, 21, 26, 27],
+    }
+}
+
+/// The inverse of [`type_bytes`].
+static KIND_BY_TYPE_BYTE: [Option<Kind>; 256] = {
+    let mut table = [None; 256];
+    let mut kinds = Kind::ALL.as_slice();
+    while let [kind, other_kinds @ ..] = kinds {
+        let mut bytes = type_bytes(*kind);
+        while let [byte, other_bytes @ ..] = bytes {
+            assert!(table[*byte as usize].is_none(), "two kinds have the same type byte");
+            table[*byte as usize] = Some(*kind);
+            bytes = other_bytes;
+        }
+        kinds = other_kinds;
+    }
+    table
+};
+
 /// Returns the name of a type byte, or `None` if no version up to [`super::MAX_READ_VERSION`] writes it.
 pub fn type_name(kind: u8) -> Option<&'static str> {
-    Some(match kind {
-        STRING => "string",
-        1 | 10 | 14 | 18 => "list",
-        2 | 11 | 20 | set::EXPIRING => "set",
-        3 | 5 | 12 | 17 => "sorted set",
-        4 | 9 | 13 | 16 | 22..=25 => "hash",
-        6 | 7 => "module",
-        15 | 19 | 21 | 26 | 27 => "stream",
-        28 => "array",
-        _ => return None,
-    })
+    match (KIND_BY_TYPE_BYTE[usize::from(kind)], kind) {
+        (Some(Kind::Zset), _) => Some("sorted set"),
+        (Some(known), _) => Some(known.name()),
+        (None, 6 | 7) => Some("module"),
+        (None, 28) => Some("array"),
+        (None, _) => None,
+    }
 }
 
 /// Returns the kind of value that a type byte encodes.
 fn value_kind(kind: u8) -> Result<Kind, Reason> {
-    Ok(match kind {
-        STRING => Kind::String,
-        1 | 10 | 14 | 18 => Kind::List,
-        2 | 11 | 20 | set::EXPIRING => Kind::Set,
-        3 | 5 | 12 | 17 => Kind::Zset,
-        4 | 9 | 13 | 16 | 22..=25 => Kind::Hash,
-        15 | 19 | 21 | 26 | 27 => Kind::Stream,
-        _ => return Err(Reason::Type(kind)),
-    })
+    KIND_BY_TYPE_BYTE[usize::from(kind)].ok_or(Reason::Type(kind))
 }
 
 /// Fails unless values of this type can be read.

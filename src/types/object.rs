@@ -8,35 +8,44 @@ use super::stream::{self, Stream};
 use super::zset::{self, Zset};
 use crate::base::memory::DefragStats;
 
-/// The type of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    String,
-    List,
-    Set,
-    Zset,
-    Hash,
-    Stream,
+/// Declares [`Kind`] together with its list and its names, so that neither can miss a type.
+macro_rules! kinds {
+    ($($variant:ident = $name:literal,)*) => {
+        /// The type of a value.
+        ///
+        /// Code that must decide something for every type matches on this enum or on [`Object`] without a wildcard.
+        /// After adding a type, the compiler's errors lead to those places.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Kind {
+            $($variant,)*
+        }
+
+        impl Kind {
+            pub const ALL: [Kind; [$($name),*].len()] = [$(Kind::$variant),*];
+
+            /// Returns the name that TYPE reports.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Kind::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    String = "string",
+    List = "list",
+    Set = "set",
+    Zset = "zset",
+    Hash = "hash",
+    Stream = "stream",
 }
 
 impl Kind {
-    const ALL: [Kind; 6] = [Kind::String, Kind::List, Kind::Set, Kind::Zset, Kind::Hash, Kind::Stream];
-
     /// Returns the type with this name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| name.eq_ignore_ascii_case(kind.name().as_bytes()))
-    }
-
-    /// Returns the name that TYPE reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::String => "string",
-            Kind::List => "list",
-            Kind::Set => "set",
-            Kind::Zset => "zset",
-            Kind::Hash => "hash",
-            Kind::Stream => "stream",
-        }
     }
 }
 

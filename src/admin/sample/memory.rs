@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use super::frame::{Panel, Row, bytes, count};
 use super::{Client, Failure, InfoSnapshot, Reply, bulk, items, query};
+use crate::types::Kind;
 
-const TYPES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
 const PAGE_KEYS: &str = "200";
 /// The maximum number of keys measured per type and page.
 const MAX_MEASURED: usize = 6;
@@ -27,7 +27,7 @@ pub struct Memory {
     database: u32,
     cursor: u64,
     /// The usage per type of each page, newest first.
-    pages: VecDeque<[Usage; TYPES.len()]>,
+    pages: VecDeque<[Usage; Kind::ALL.len()]>,
 }
 
 impl Memory {
@@ -51,8 +51,8 @@ impl Memory {
 
     fn read_page(&mut self, client: &mut Client) -> Result<(), Failure> {
         let cursor = std::mem::take(&mut self.cursor).to_string();
-        let mut page = [Usage::default(); TYPES.len()];
-        for (name, usage) in TYPES.into_iter().zip(&mut page) {
+        let mut page = [Usage::default(); Kind::ALL.len()];
+        for (name, usage) in Kind::ALL.map(Kind::name).into_iter().zip(&mut page) {
             if let [next, keys] = items(&query(client, &["SCAN", &cursor, "COUNT", PAGE_KEYS, "TYPE", name])?) {
                 self.cursor = next.text().and_then(|next| next.parse().ok()).unwrap_or_default();
                 *usage = measure(client, items(keys))?;
@@ -64,7 +64,7 @@ impl Memory {
     }
 
     fn estimate(&self, keys: f64) -> Panel {
-        let mut types = TYPES.map(|name| (name, Usage::default()));
+        let mut types = Kind::ALL.map(|kind| (kind.name(), Usage::default()));
         let (mut seen, mut total) = (0.0, 0.0);
         for page in &self.pages {
             for ((_, sum), usage) in types.iter_mut().zip(page) {

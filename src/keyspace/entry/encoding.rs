@@ -6,9 +6,33 @@ use super::{SHARED_BYTES, parse_canonical};
 use crate::keyspace::{Kind, NewCollection, NewStr};
 use crate::types::Object;
 
-/// The value's encoding, stored from bit 24 of the first header word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Encoding {
+/// Declares [`Encoding`] together with its decoder, so that every encoding that is written can be read.
+macro_rules! encodings {
+    ($($(#[$doc:meta])* $variant:ident = $code:literal,)*) => {
+        /// The value's encoding, stored from bit 24 of the first header word.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum Encoding {
+            $($(#[$doc])* $variant = $code,)*
+        }
+
+        const _: () = {
+            let all_bits = $(Encoding::$variant as u32)|*;
+            assert!(all_bits <= Encoding::MASK >> Encoding::SHIFT, "a code does not fit in the header");
+        };
+
+        impl Encoding {
+            #[inline]
+            pub(super) fn of(word: u32) -> Self {
+                match (word & Self::MASK) >> Self::SHIFT {
+                    $($code => Self::$variant,)*
+                    other => unreachable!("invalid value encoding {other}"),
+                }
+            }
+        }
+    };
+}
+
+encodings! {
     Int = 0,
     Inline = 1,
     /// A `Bytes`.
@@ -31,26 +55,6 @@ pub(super) enum Encoding {
 impl Encoding {
     pub(super) const SHIFT: u32 = 24;
     const MASK: u32 = 0x1f << Self::SHIFT;
-
-    #[inline]
-    pub(super) fn of(word: u32) -> Self {
-        match (word & Self::MASK) >> Self::SHIFT {
-            0 => Self::Int,
-            1 => Self::Inline,
-            2 => Self::Shared,
-            3 => Self::Growing,
-            4 => Self::PackedList,
-            5 => Self::PackedSet,
-            6 => Self::PackedZset,
-            7 => Self::PackedHash,
-            8 => Self::List,
-            9 => Self::Set,
-            10 => Self::Zset,
-            11 => Self::Hash,
-            12 => Self::Stream,
-            other => unreachable!("invalid value encoding {other}"),
-        }
-    }
 
     pub(super) fn packed(kind: Kind) -> Self {
         match kind {
@@ -82,6 +86,16 @@ impl Encoding {
             Self::PackedZset | Self::Zset => Kind::Zset,
             Self::PackedHash | Self::Hash => Kind::Hash,
             Self::Stream => Kind::Stream,
+        }
+    }
+
+    /// Returns whether a value in this encoding can have fields or members that expire.
+    #[inline]
+    pub(super) fn allows_field_expiry(self) -> bool {
+        match self {
+            Self::PackedHash | Self::Hash | Self::Set => true,
+            Self::Int | Self::Inline | Self::Shared | Self::Growing => false,
+            Self::PackedList | Self::PackedSet | Self::PackedZset | Self::List | Self::Zset | Self::Stream => false,
         }
     }
 }

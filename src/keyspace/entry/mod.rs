@@ -192,7 +192,7 @@ impl Entry {
     /// Returns the earliest expiry among the fields of a hash or the members of a set.
     #[inline]
     pub fn field_expiry(&self) -> Option<u64> {
-        let may_have = matches!(Encoding::of(self.word()), Encoding::PackedHash | Encoding::Hash | Encoding::Set);
+        let may_have = Encoding::of(self.word()).allows_field_expiry();
         if may_have { super::field_expiry::earliest_of(self.value()) } else { None }
     }
 

@@ -344,7 +344,9 @@ pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Resul
             }
             _ => Err(Reason::OrphanPart),
         },
-        _ => Err(Reason::OrphanPart),
+        (Object::List(_) | Object::Set(_) | Object::Zset(_) | Object::Hash(_) | Object::Stream(_), _) => {
+            Err(Reason::OrphanPart)
+        }
     }
 }
 
