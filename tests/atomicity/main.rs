@@ -10,8 +10,8 @@ mod checker;
 mod checker_tests;
 mod driver;
 mod facts;
+mod guarantees;
 mod model;
-mod whole;
 mod workload;
 
 use common::{Rng, Server, seed, shard_of};

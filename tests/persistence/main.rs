@@ -13,15 +13,15 @@ mod generator;
 mod support;
 
 mod crash;
+mod durability;
 mod exchange;
 mod faults;
 mod files;
 mod functions;
 mod info;
 mod loading;
-mod promises;
+mod overlapping;
 mod restart;
-mod turns;
 mod unloadable;
 
 use common::{Node, Reply, wait_until};

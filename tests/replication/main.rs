@@ -24,7 +24,7 @@ mod newer_commands;
 mod own_sentinel;
 mod rules;
 mod sentinel;
-mod sentinel_harm;
+mod sentinel_hostile;
 mod sentinel_losses;
 mod stream;
 mod support;

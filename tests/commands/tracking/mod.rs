@@ -6,9 +6,9 @@
 
 mod broadcast;
 mod coherence;
-mod gone;
 mod harness;
 mod order;
 mod reads;
 mod redirect;
+mod removal;
 mod replies;
