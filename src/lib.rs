@@ -25,6 +25,10 @@ pub mod script;
 pub mod sentinel;
 pub mod session;
 pub mod shard;
+#[cfg(test)]
+#[allow(unreachable_pub, reason = "the file is shared with the suites in tests/")]
+#[path = "../tests/common/skip.rs"]
+mod skip;
 pub mod slots;
 pub mod snapshot;
 pub mod tracking;

@@ -134,11 +134,25 @@ echo "==== summary, after $(($(date +%s) - start)) s"
 awk '
     /^ +Running / { suite = $2 == "unittests" ? $3 : $2 }
     /^ +Doc-tests / { suite = "doc-tests" }
-    /^test result:/ { printf "%-32s %s %s passed, %s failed, %s ignored\n", suite, $3, $4, $6, $8; passed += $4; failed += $6 }
-    /^skipped: / { print }
-    /^test .* FAILED$/ { list = list "\n  " suite ": " $2 }
+    # The lines of tests/common/skip.rs. One may follow the unfinished line of a test, and a test may write several.
+    match($0, /(partly )?skipped: [^ ]+: /) {
+        key = substr($0, RSTART, RLENGTH)
+        if (!seen[suite, key]++) {
+            skips = skips "\n  " suite ": " substr($0, RSTART)
+            if (key !~ /^partly/) here++
+        }
+    }
+    /^test result:/ {
+        printf "%-32s %s %s passed, %s failed, %d skipped, %s ignored\n", suite, $3, $4 - here, $6, here, $8
+        passed += $4 - here; failed += $6; skipped += here; here = 0
+        split("", seen)
+    }
+    /^skipped: [^ :]+ / { skips = skips "\n  " $0 }
+    /^test .* \.\.\. / { name = $2 }
+    /^(test .* )?FAILED$/ { list = list "\n  " suite ": " name }
     END {
-        printf "%-32s %d passed, %d failed\n", "all", passed, failed
+        printf "%-32s %d passed, %d failed, %d skipped\n", "all", passed, failed, skipped
+        if (skips != "") print "not run:" skips
         if (list != "") print "failed:" list
     }
 ' "$log"

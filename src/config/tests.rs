@@ -550,7 +550,7 @@ fn rewrite_keeps_the_owner() {
     let folder = TempDir::new();
     let path = folder.file("a.conf", "hz 20\n");
     if chown(&path, Some(12345), Some(54321)).is_err() {
-        println!("skipped: this process may not give files away");
+        crate::skip::skip("this process may not give files away");
         return;
     }
     rewrite_to(&read("hz 30").unwrap(), &path).unwrap();
@@ -635,7 +635,9 @@ proptest! {
 /// The distribution's redis.conf must load, except for `dir`, which depends on the machine.
 #[test]
 fn the_stock_file_of_the_distribution_loads() {
-    let Ok(text) = std::fs::read_to_string("/etc/redis/redis.conf") else { return };
+    let Ok(text) = std::fs::read_to_string("/etc/redis/redis.conf") else {
+        return crate::skip::skip("/etc/redis/redis.conf is missing or unreadable");
+    };
     let text: String = text.lines().filter(|line| !line.starts_with("dir ")).map(|line| format!("{line}\n")).collect();
     let config = read(&text).unwrap();
     assert!(config.daemonize && config.protected_mode);

@@ -76,9 +76,11 @@ impl TestExecutor {
 
 /// Returns the drivers that this machine supports.
 pub fn drivers() -> impl Iterator<Item = DriverKind> {
-    [DriverKind::Epoll, DriverKind::IoUring]
-        .into_iter()
-        .filter(|kind| *kind == DriverKind::Epoll || Ring::new(Size::Small).is_ok())
+    let has_io_uring = Ring::new(Size::Small).is_ok();
+    if !has_io_uring {
+        crate::skip::skip_part("this host has no io_uring, so only epoll is tested");
+    }
+    [DriverKind::Epoll].into_iter().chain(has_io_uring.then_some(DriverKind::IoUring))
 }
 
 /// Returns an attachment that generates `count` numbers while it is being sent.

@@ -234,7 +234,7 @@ fn by_key(events: &[(String, String)], together: bool) -> BTreeMap<String, Vec<(
 
 fn compare(shards: &str, tags: &'static [&'static str], steps: usize) {
     if !on_path("redis-server") {
-        return println!("skipped: there is no redis-server to compare with");
+        return crate::common::skip("there is no redis-server to compare with");
     }
     let debug = ["--enable-debug-command", "yes"];
     let mut ours = Side::new(Server::basalt(&[&["--shards", shards], &debug[..]].concat()));

@@ -407,7 +407,7 @@ const ALLOWED: &[&str] = &[
 #[test]
 fn replies_are_those_of_redis() {
     if !on_path("redis-server") {
-        return println!("skipped: there is no redis-server to compare with");
+        return crate::common::skip("there is no redis-server to compare with");
     }
     let redis = Server::redis(&[]);
     for shards in [1, 3] {

@@ -5,6 +5,8 @@
 //!   fails.
 //! - A server writes only inside its temporary directory, listens on loopback, and is killed when its `Server` is
 //!   dropped.
+//! - A test that cannot run on this machine calls `skip` before it returns. One that leaves out checks calls
+//!   `skip_part`.
 //! - `BASALT_TEST_SERVER=/path/to/binary` replaces Basalt in every suite. It may be a `redis-server`, in which case the
 //!   few Basalt-only tests report that they are skipped.
 //! - `BASALT_TEST_IO_DRIVER=epoll` selects that I/O driver for every Basalt node, unless the test chooses one.
@@ -17,12 +19,14 @@ pub mod node;
 pub mod proc;
 pub mod sentinels;
 pub mod server;
+mod skip;
 
 pub use conn::{Conn, Reply};
 pub use link::Link;
 pub use node::{Kind, Node};
 pub use sentinels::Sentinels;
 pub use server::{Flavour, Launch, Server, free_port};
+pub use skip::{skip, skip_part};
 
 use std::time::{Duration, Instant};
 

@@ -317,10 +317,10 @@ impl Server {
         Launch::redis().args(args).start()
     }
 
-    /// Returns whether this is really Basalt. If not, prints that the Basalt-only test `what` is skipped.
+    /// Returns whether this is really Basalt. If not, reports that the Basalt-only test `what` is skipped.
     pub fn is_basalt_or_skip(&self, what: &str) -> bool {
         if self.flavour == Flavour::Redis {
-            println!("skipped: {what} is Basalt's own, and a redis-server plays Basalt here");
+            super::skip(&format!("{what} is Basalt's own, and a redis-server plays Basalt here"));
         }
         self.flavour == Flavour::Basalt
     }

@@ -310,7 +310,7 @@ fn a_damaged_file_of_any_kind_is_checked_to_its_end() {
 #[test]
 fn the_binary_is_a_checker_by_command_and_by_name() {
     if Launch::basalt().flavour() == Flavour::Redis {
-        println!("skipped: a redis-server plays Basalt here");
+        crate::common::skip("a redis-server plays Basalt here");
         return;
     }
     let dir = TempDir::new();

@@ -87,7 +87,7 @@ fn accepts_only_the_valid_snapshot(&(load, form): &(&str, SnapshotFraming), seed
     if replica.is_basalt() {
         cases.extend(damaged_snapshots(&good, form, &mut Rng::new(seed)));
     } else {
-        println!("skipped: a redis-server ends when a snapshot that it got is damaged");
+        crate::common::skip_part("a redis-server ends when a snapshot that it got is damaged");
         if load != "swapdb" {
             return;
         }
@@ -264,7 +264,7 @@ fn a_malformed_stream_closes_the_link() {
     ];
     let mut replica = Node::start(Kind::Basalt(2), &[("repl-diskless-load", "swapdb")]);
     if !replica.is_basalt() {
-        println!("skipped: a redis-server ends with a report when its primary sends bytes that are no commands");
+        crate::common::skip("a redis-server ends with a report when its primary sends bytes that are no commands");
         return;
     }
     for (round, bad) in broken.into_iter().enumerate() {

@@ -47,7 +47,7 @@ fn node_info(port: u16) -> std::io::Result<Info> {
 #[test]
 fn one_command_starts_a_group_that_fails_over() {
     if Launch::basalt().flavour() == Flavour::Redis {
-        return println!("skipped: the files have a directive that only Basalt knows");
+        return crate::common::skip("the files have a directive that only Basalt knows");
     }
     let (group, port) = (Running(TempDir::new()), free_port());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/sentinel/start.sh");

@@ -73,7 +73,7 @@ fn blocks_do_not_overtake_commands() {
     ];
     let replica = Node::start_on(port, Kind::Basalt(2), &directives);
     if !replica.is_basalt() {
-        println!("skipped: a redis-server has no shards");
+        crate::common::skip("a redis-server has no shards");
         return;
     }
     replica.replicate(primary.port);
@@ -125,7 +125,7 @@ fn a_stream_ends_where_it_cannot_be_followed() {
     ];
     let replica = Node::start(Kind::Basalt(2), &[]);
     if !replica.is_basalt() {
-        println!("skipped: a redis-server continues the stream");
+        crate::common::skip("a redis-server continues the stream");
         return;
     }
     // Even a writable replica does not skip an unknown option.

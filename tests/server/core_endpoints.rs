@@ -229,7 +229,7 @@ fn redis_benchmark_in_cluster_mode() {
     );
     let mut node = node(2);
     if node.ports.len() < 2 {
-        println!("skipped: redis-benchmark refuses a cluster of one node, which a redis-server playing Basalt is");
+        crate::common::skip("redis-benchmark refuses a cluster of one node, which a redis-server playing Basalt is");
         return;
     }
     let out = Command::new("redis-benchmark")

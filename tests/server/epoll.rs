@@ -173,7 +173,7 @@ fn replication_links() {
             is_basalt.then(|| Node::start(Kind::Basalt(2), &[("io-driver", driver)]))
         });
         let (Some(primary), Some(replica)) = (primary, replica) else {
-            println!("skipped: a redis-server plays Basalt here");
+            crate::common::skip("a redis-server plays Basalt here");
             return;
         };
         let mut conn = primary.conn();

@@ -11,7 +11,7 @@ fn start(launch: Launch) -> Option<Server> {
     let server = launch.start();
     let has_io_uring = info_field(&mut server.conn(), "io_driver").as_deref() == Some("io_uring");
     if !has_io_uring {
-        println!("skipped: the node has no io_uring");
+        crate::common::skip("the node has no io_uring");
     }
     has_io_uring.then_some(server)
 }
@@ -46,7 +46,7 @@ fn an_idle_node_is_not_counted_as_iowait() {
     let flag = EnterFlags::NO_IOWAIT.bits();
     // SAFETY: the call submits nothing, waits for nothing and has no argument.
     if IoUring::new(1).and_then(|ring| unsafe { ring.submitter().enter::<()>(0, 0, flag, None) }).is_err() {
-        println!("skipped: this kernel lacks IORING_ENTER_NO_IOWAIT");
+        crate::common::skip("this kernel lacks IORING_ENTER_NO_IOWAIT");
         return;
     }
     // The file has the number of the system call in which the thread sleeps, then its arguments. The fourth is the
@@ -88,7 +88,7 @@ fn limit_threads<const LIMIT: u64>() -> io::Result<()> {
 fn a_limit_of_threads_refuses_more_shards() {
     // SAFETY: `geteuid` has no preconditions.
     if unsafe { libc::geteuid() } != 0 {
-        println!("skipped: only root can give the node a user of its own");
+        crate::common::skip("only root can give the node a user of its own");
         return;
     }
     // An executor has two threads, and the limit may hit either.

@@ -83,7 +83,7 @@ fn data_gets_huge_pages() {
     // With few shards, all of the allocator's memory may be in huge pages.
     if mapped_bytes(&Server::basalt(&["--shards", "1"]), "AnonHugePages:") == 0 {
         let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-        println!("skipped: this host gives no transparent huge pages: {setting:?}");
+        crate::common::skip(&format!("this host gives no transparent huge pages: {setting:?}"));
         return;
     }
     let server = start(&["--shards-active", "1", "--maxmemory", "0", "--enable-debug-command", "yes"]);

@@ -370,7 +370,7 @@ fn a_value_of_512_mb() {
     const LEN: usize = 512 * 1024 * 1024;
     const NEEDED: u64 = 5 * 1024 * MIB;
     if available_memory() < NEEDED {
-        println!("skipped: needs {} MiB of available memory", NEEDED / MIB);
+        crate::common::skip(&format!("needs {} MiB of available memory", NEEDED / MIB));
         return;
     }
     let mut server = Server::basalt(&["--shards", "2"]);
@@ -517,7 +517,7 @@ fn ten_thousand_connections() {
     let limit = raise_open_files(WANTED + 1000);
     let count = WANTED.min(limit.saturating_sub(200)) as usize;
     if (count as u64) < WANTED {
-        println!("only {count} connections: the limit of open files is {limit}");
+        crate::common::skip_part(&format!("only {count} connections, as the limit of open files is {limit}"));
     }
     let mut server = Server::basalt(&["--maxclients", &(count + 50).to_string(), "--shards", "2"]);
     let before = server.rss();
@@ -560,7 +560,7 @@ fn outer_address() -> Option<String> {
 #[test]
 fn protected_mode_refuses_strangers() {
     let Some(address) = outer_address() else {
-        println!("skipped: this machine has no address but loopback");
+        crate::common::skip("this machine has no address but loopback");
         return;
     };
     let mut server = Server::basalt(&["--bind", &format!("127.0.0.1 {address}")]);

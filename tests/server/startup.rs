@@ -89,7 +89,7 @@ fn basalts_own_options_are_checked() {
     for args in [["--shards", "-1"], ["--shards", "many"], ["--pin", "maybe"], ["--core-endpoints", "perhaps"]] {
         let launch = Launch::basalt().args(&args);
         if launch.flavour() == Flavour::Redis {
-            println!("skipped: Basalt's own directives, and a redis-server plays Basalt here");
+            crate::common::skip("Basalt's own directives, and a redis-server plays Basalt here");
             return;
         }
         let (status, said) = launch.run();
@@ -103,7 +103,7 @@ fn basalts_own_options_are_checked() {
 fn features_that_are_missing_are_refused_when_switched_on() {
     let launch = Launch::basalt().args(&["--activedefrag", "yes"]);
     if launch.flavour() == Flavour::Redis {
-        println!("skipped: a redis-server plays Basalt here, and has all its features");
+        crate::common::skip("a redis-server plays Basalt here, and has all its features");
         return;
     }
     let (status, said) = launch.run();
@@ -441,6 +441,9 @@ fn a_log_file_takes_all_lines() {
 #[test]
 fn several_addresses() {
     let has_ipv6 = TcpListener::bind("[::1]:0").is_ok();
+    if !has_ipv6 {
+        crate::common::skip_part("this host has no IPv6 loopback address");
+    }
     let addresses = if has_ipv6 { "127.0.0.1 ::1 127.0.0.2" } else { "127.0.0.1 -::1 127.0.0.2" };
     let server = Server::basalt(&["--bind", addresses, "--shards", "2"]);
     for address in ["127.0.0.1", "127.0.0.2", "[::1]"].iter().take(if has_ipv6 { 3 } else { 2 }) {
@@ -593,11 +596,11 @@ fn an_idle_node_sleeps() {
     assert!(cpu.total < WATCHED / 4, "{:?} of CPU time in {WATCHED:?}", cpu.total);
 }
 
-/// Returns whether the binary is really Basalt, and prints a skip message if not.
+/// Returns whether the binary is really Basalt, and reports the test as skipped if not.
 fn is_basalt(launch: &Launch) -> bool {
     let basalt = launch.flavour() == Flavour::Basalt;
     if !basalt {
-        println!("skipped: this tests Basalt's host requirements, and a redis-server stands in");
+        crate::common::skip("this tests Basalt's host requirements, and a redis-server stands in");
     }
     basalt
 }
@@ -684,7 +687,7 @@ fn can_raise_limits() -> bool {
         libc::setrlimit(libc::RLIMIT_NOFILE, &limit) == 0
     };
     if raised {
-        println!("skipped: this process may raise its own limits");
+        crate::common::skip("this process may raise its own limits");
     }
     raised
 }

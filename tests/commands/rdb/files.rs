@@ -236,6 +236,8 @@ fn redis_loads_written_files() {
             let check = Command::new("redis-check-rdb").arg(&path).output().expect("it is there");
             let said = String::from_utf8_lossy(&check.stdout).into_owned();
             assert!(check.status.success() && said.contains("RDB looks OK"), "{said}");
+        } else {
+            crate::common::skip_part("there is no redis-check-rdb to check the files with");
         }
         let server = launch.start();
         let mut conn = Conn::open(server.port);

@@ -18,7 +18,10 @@ pub fn in_parallel<C: std::fmt::Debug + Send>(cases: Vec<C>, run: impl Fn(&C) + 
     let cases = cases.into_iter().map(|case| (format!("{case:?}"), case)).filter(|(name, _)| name.contains(&only));
     let failed: Vec<String> = std::thread::scope(|scope| {
         let run = &run;
-        let threads: Vec<_> = cases.map(|(name, case)| (name, scope.spawn(move || run(&case)))).collect();
+        // Skips and panics are reported under the thread's name, so each thread gets the test's.
+        let test = std::thread::current().name().unwrap_or_default().to_owned();
+        let spawn = |case: C| std::thread::Builder::new().name(test.clone()).spawn_scoped(scope, move || run(&case));
+        let threads: Vec<_> = cases.map(|(name, case)| (name, spawn(case).expect("a thread"))).collect();
         threads.into_iter().filter_map(|(name, thread)| thread.join().is_err().then_some(name)).collect()
     });
     assert!(failed.is_empty(), "{} failed: {}", failed.len(), failed.join("; "));
