@@ -367,7 +367,8 @@ pub fn good_size(bytes: usize) -> usize {
         8
     } else if bytes <= 128 {
         bytes.next_multiple_of(16)
-    } else if bytes <= COMPUTED_CLASSES_BYTES {
+    } else if bytes <= COMPUTED_CLASSES_BYTES || cfg!(miri) {
+        // Miri cannot call mimalloc.
         let step = 1 << ((bytes - 1).ilog2() - 2);
         bytes.next_multiple_of(step)
     } else {

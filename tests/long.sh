@@ -1,0 +1,120 @@
+#!/bin/bash
+# Runs the checks that take too long for tests/run.sh. Run that script once first: it installs what the suites need.
+#
+# Usage: tests/long.sh [CHECK...]    Without arguments, all checks run.
+#
+#   simulators  The simulators and fuzzers, with many more histories than by default.
+#   epoll       The suites that start a server, with the epoll driver.
+#   asan        AddressSanitizer: the unsafe leaf modules, and a server under the differential and atomicity suites.
+#   miri        Miri on the unsafe leaf modules. Skipped unless the nightly toolchain has Miri.
+#
+# A variable that sets a count below, such as BASALT_SIM_HISTORIES, can be overridden from the environment.
+# The exit status is 0 if no step failed, 1 if one did, and 2 for an unknown check.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+all_checks=(simulators epoll asan miri)
+# Test filters for the modules that manage raw memory without system calls.
+leaf_modules=(keyspace::entry:: types::member:: types::zset::element::)
+
+summary=()
+failures=0
+
+# Usage: step NAME COMMAND...
+# Runs the command and records its result and the tests that it skipped. A failure does not end the script.
+step() {
+    local name=$1 result=passed started=$SECONDS line
+    shift
+    echo "==== $name: $*"
+    if ! "$@" 2>&1 | tee "$log"; then
+        result=FAILED
+        failures=$((failures + 1))
+    elif grep -q '^test result:' "$log" && ! grep -q '^test result: ok\. [1-9]' "$log"; then
+        result="FAILED, as its filter matches no test"
+        failures=$((failures + 1))
+    fi
+    summary+=("$(printf '%-28s %s after %d s' "$name" "$result" $((SECONDS - started)))")
+    while read -r line; do
+        summary+=("  $line")
+    done < <(grep -oE '(partly )?skipped: [^ ]+: .*' "$log" | sort -u)
+}
+
+# Usage: unit_step NAME VARIABLE COUNT FILTER...
+# Runs the matching unit tests with the variable set to the count, unless the environment sets it.
+unit_step() {
+    step "$1" env "$2=${!2:-$3}" cargo test --lib -- "${@:4}"
+}
+
+check_simulators() {
+    unit_step "simulators: transactions" BASALT_SIM_HISTORIES 100000 shard::simulator
+    unit_step "simulators: replication" BASALT_SIM_HISTORIES 100000 replication::simulator
+    unit_step "simulators: sentinel" BASALT_SENTINEL_HISTORIES 100000 sentinel::simulator
+    unit_step "simulators: cluster" BASALT_CLUSTER_HISTORIES 2000 cluster::simulator --skip operations
+    unit_step "simulators: cluster moves" BASALT_CLUSTER_ROUNDS 50 cluster::simulator::operations
+    unit_step "simulators: append-only" BASALT_FILE_HISTORIES 300000 append_only
+    unit_step "simulators: damaged input" BASALT_FUZZ_ITERATIONS 1000000 rdb:: resp::
+}
+
+check_epoll() {
+    local file suite
+    for file in tests/*/main.rs; do
+        suite=$(basename "$(dirname "$file")")
+        [ "$suite" != docs ] || continue
+        # One test at a time, because some depend on timing or use up descriptors.
+        step "epoll: $suite" env BASALT_TEST_IO_DRIVER=epoll RUST_TEST_THREADS=1 cargo test --test "$suite"
+    done
+}
+
+check_asan() {
+    local target before
+    target=$(rustc -vV | sed -n 's/^host: //p')
+    # With --target, build scripts and macros stay uninstrumented, and the build gets a directory of its own.
+    local cargo=(env RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address cargo)
+    local options=(--features system-allocator --target "$target")
+    step "asan: leaf modules" "${cargo[@]}" test "${options[@]}" --lib -- "${leaf_modules[@]}"
+    before=$failures
+    step "asan: build" "${cargo[@]}" build "${options[@]}"
+    if [ "$failures" -ne "$before" ]; then
+        summary+=("$(printf '%-28s %s' "asan: suites" "skipped: the server did not build")")
+        return
+    fi
+    # The other suites measure memory or time, which the sanitizer distorts.
+    step "asan: suites" env "BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/$target/debug/basalt")" \
+        cargo test --no-fail-fast --test differential --test atomicity
+}
+
+check_miri() {
+    if ! RUSTUP_AUTO_INSTALL=0 cargo +nightly miri --version >/dev/null 2>&1; then
+        summary+=("$(printf '%-28s %s' miri "skipped: run 'rustup toolchain install nightly -c miri,rust-src'")")
+        return
+    fi
+    # Miri cannot call mimalloc, and proptest reads the working directory.
+    step miri env "MIRIFLAGS=-Zmiri-disable-isolation ${MIRIFLAGS:-}" "PROPTEST_CASES=${PROPTEST_CASES:-5}" \
+        cargo +nightly miri test --features system-allocator --lib -- "${leaf_modules[@]}"
+}
+
+[ $# -gt 0 ] || set -- "${all_checks[@]}"
+for check in "$@"; do
+    if ! declare -F "check_$check" >/dev/null; then
+        echo "tests/long.sh: unknown check '$check'; choose from: ${all_checks[*]}" >&2
+        exit 2
+    fi
+done
+
+# Some tests hold 10 000 connections.
+ulimit -n 20000 2>/dev/null || ulimit -n "$(ulimit -H -n)" 2>/dev/null || true
+log=$(mktemp)
+trap 'rm -f "$log"' EXIT
+
+for check in "$@"; do
+    "check_$check"
+done
+
+echo
+echo "==== summary, after $SECONDS s"
+printf '%s\n' "${summary[@]}"
+if [ "$failures" -ne 0 ]; then
+    echo "==== FAILED"
+    exit 1
+fi
+echo "==== no step failed"
