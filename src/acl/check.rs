@@ -136,7 +136,8 @@ fn denied_key(selector: &Selector, command: &Command, args: &Args<'_>) -> Option
     if selector.all_keys {
         return None;
     }
-    // The writes that follow on a slot migration connection are not checked individually.
+    // Require write access to all keys, because the writes that follow SYNCSLOTS on a slot migration connection are not
+    // checked individually.
     if command.name == "syncslots" && !selector.allows_every_key(WRITE) {
         return Some(0);
     }

@@ -10,8 +10,8 @@
 //! - Passwords are stored only as SHA-256 digests and compared in constant time.
 //! - Checking an allowed command takes no lock.
 //!
-//! Depends on the command table and the configuration, and knows nothing about connections or shards. `shard/access.rs`
-//! runs the checks, and `shard/server/acl.rs` implements the commands.
+//! Depends on the command table and the configuration, and knows nothing about connections or shards.
+//! `shard/pipeline/admission/acl.rs` runs the checks, and `shard/server/acl.rs` implements the commands.
 
 mod check;
 mod command_set;

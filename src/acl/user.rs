@@ -124,7 +124,8 @@ impl User {
         let mut selector = compiler.new_selector();
         for rule in rules.split(u8::is_ascii_whitespace).filter(|rule| !rule.is_empty()) {
             selector.apply(rule, compiler.commands)?;
-            // When saved to a file and read back, this parenthesis would end the selector.
+            // Reject a rule that ends in `)`: after saving to a file and reading back, that parenthesis would end the
+            // selector.
             if rule.ends_with(b")") {
                 return Err(SYNTAX);
             }

@@ -39,8 +39,8 @@ fn alive(mut options: Options) -> io::Result<()> {
         Ok(_) => Ok(()),
         // A changed password is no reason to restart a node.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        // CLIENT PAUSE delays AUTH and PING, but not an arity error. This probe is the fallback because it increments
-        // `errorstats`.
+        // CLIENT PAUSE delays AUTH and PING, but not the arity error for a bare ECHO. This probe is only the fallback,
+        // because it increments `errorstats`.
         Err(_) => options.connect_anonymously()?.request(&["ECHO"]).map(drop),
     }
 }

@@ -96,7 +96,7 @@ impl WakeCondition {
 pub struct Block {
     /// Indices of the key arguments.
     pub keys: Range<usize>,
-    /// Values of other types do not end the wait.
+    /// The value type to wait for. Values of other types do not end the wait.
     pub kind: Kind,
     /// The wake condition of each key. A key without an entry uses [`WakeCondition::Anything`].
     pub wake_conditions: Vec<WakeCondition>,
@@ -126,8 +126,8 @@ impl Block {
         Block { extra_key: Some(argument), ..self }
     }
 
-    pub fn with_wake_conditions(self, news: Vec<WakeCondition>) -> Block {
-        Block { wake_conditions: news, ..self }
+    pub fn with_wake_conditions(self, conditions: Vec<WakeCondition>) -> Block {
+        Block { wake_conditions: conditions, ..self }
     }
 
     pub fn waking_on_delete(self) -> Block {

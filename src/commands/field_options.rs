@@ -24,8 +24,8 @@ pub struct Family {
     keyword: &'static str,
     /// The name of the field count in HEXPIRE's error text.
     count_name: &'static str,
-    /// The command that adds fields with an expiry. The next three fields are its number of arguments per field and its
-    /// two conditions.
+    /// The name of the command that adds fields with an expiry (HSETEX or SADDEX). The next three struct fields hold
+    /// that command's number of arguments per field and its two condition keywords.
     add_command: &'static str,
     add_width: usize,
     if_all: &'static str,

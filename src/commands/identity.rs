@@ -3,8 +3,8 @@
 /// The Redis version reported to clients. Some clients gate features on it.
 pub const REDIS_VERSION: &str = "7.4.6";
 
-/// The version in `REPLCONF version`. Only Valkey reads it. It treats any version after 7.2 as a Valkey 8 that applies
-/// `CLUSTER SETSLOT` from its stream.
+/// The version that this node announces with `REPLCONF version`. Only Valkey reads it. Valkey assumes that any version
+/// after 7.2 is a Valkey 8 replica, which applies `CLUSTER SETSLOT` from the replication stream.
 pub const REPLICA_VERSION: &str = "7.2.4";
 
 /// The server mode reported to clients.

@@ -29,7 +29,7 @@ impl<'a> RedactedArgs<'a> {
             Some((Handler::Server(Server::Migrate), _)) => migrate::secrets(args),
             Some((Handler::Server(Server::Config), "set")) => config_set_secrets(args),
             Some((Handler::Server(Server::Acl), "setuser" | "getuser" | "deluser")) => (2..args.len()).collect(),
-            // The command under test may contain a password.
+            // The command given to ACL DRYRUN may contain a password.
             Some((Handler::Server(Server::Acl), "dryrun")) => (4..args.len()).collect(),
             _ => Vec::new(),
         };

@@ -288,8 +288,7 @@ impl Flags {
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 19);
     /// Not printed by COMMAND INFO: a command for the server's own developers (`syscmd` in COMMAND DOCS).
     pub const SYSCMD: Flags = Flags(1 << 29);
-    /// Specific to Basalt and not printed: the command waits until all earlier commands on its connection have replied
-    /// (see the pipeline contract in the design).
+    /// Specific to Basalt and not printed: the command waits until all earlier commands on its connection have replied.
     pub const BARRIER: Flags = Flags(1 << 30);
 
     #[inline]

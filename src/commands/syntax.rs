@@ -200,7 +200,7 @@ impl Builder<'_> {
         while i < nodes.len() {
             if let Some(repeated) = repetition(nodes, i) {
                 let from = begins.iter().rposition(|begin| *begin <= i - repeated).unwrap_or(0);
-                // A token that is not repeated with its values stays outside.
+                // A token that is not repeated with its values stays outside the repeating argument.
                 let with_token = matches!(nodes[i - repeated], Node::Word(word) if is_token(word));
                 let repeat = if with_token { Repeat::TokenAndValues } else { Repeat::Values };
                 self.repeat(&mut arguments, from, repeat);

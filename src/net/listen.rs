@@ -120,7 +120,7 @@ pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 fn check_others(address: SocketAddr, held: &[OwnListener], in_use: io::Error) -> io::Result<()> {
     let table = File::open(if address.is_ipv4() { "/proc/self/net/tcp" } else { "/proc/self/net/tcp6" })?;
     for line in BufReader::new(table).lines().skip(1) {
-        // Listeners come first.
+        // The kernel lists listening sockets first, so stop at the first other socket.
         let Some((at, inode)) = listener_of(&line?) else { break };
         if overlap(at, address) && held.iter().all(|own| own.inode != inode) {
             return Err(in_use);
@@ -161,7 +161,7 @@ fn probe(address: SocketAddr) -> io::Result<()> {
 /// Returns whether a process listens at `path`, even if it is too busy to accept.
 fn is_served(path: &Path) -> io::Result<bool> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
-    // A listener that does not accept has a full queue.
+    // `WouldBlock` means that a listener exists but its accept queue is full.
     let is_full = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
     Ok(socket.connect(&SockAddr::unix(path)?).map_or_else(is_full, |()| true))
 }

@@ -1,5 +1,5 @@
 //! COMMANDLOG and SLOWLOG: each shard's command logs, and the replies built by merging them. SLOWLOG shows the log of
-//! [`Kind::Slow`]. `shard/metrics.rs` adds the entries.
+//! [`Kind::Slow`]. `shard/pipeline/metrics.rs` adds the entries.
 //!
 //! Invariants
 //! - Entries are stored in logging order, with ascending IDs.

@@ -144,8 +144,8 @@ pub fn step_edges_nanos() -> impl Iterator<Item = u64> {
     (0..32).map(|step| step_of(FIRST_STEP_NANOS << step))
 }
 
-/// Returns the upper edge of the step that contains `high`. A step extends to the end of the bucket that starts at its
-/// power of two.
+/// Returns the upper edge of the LATENCY HISTOGRAM step that contains the duration `high`. A step's edge is a power of
+/// two, rounded up to the end of the bucket that starts there.
 fn step_of(high: u64) -> u64 {
     let mut power = FIRST_STEP_NANOS;
     loop {

@@ -61,7 +61,7 @@ pub struct ServerInfo {
     /// The I/O backend: `io_uring` or `epoll`.
     pub io_driver: &'static str,
     pub process_id: u32,
-    /// `no`, `systemd`, ...
+    /// The service manager that supervises the process, as INFO names it: `no`, `systemd`, ...
     pub supervised: String,
     /// 40 hex digits, new at every start.
     pub run_id: String,
@@ -70,7 +70,7 @@ pub struct ServerInfo {
     pub uptime_seconds: u64,
     pub hz: u64,
     pub configured_hz: u64,
-    /// Seconds, modulo 2^24.
+    /// The LRU clock in seconds, modulo 2^24.
     pub lru_clock: u32,
     pub executable: String,
     pub config_file: String,
@@ -78,7 +78,7 @@ pub struct ServerInfo {
     /// The time left while a shutdown waits for replicas.
     pub shutdown_in_milliseconds: Option<u64>,
     pub listeners: Vec<Listener>,
-    /// `None` without TLS.
+    /// The certificates in use, or `None` without TLS.
     pub certificates: Option<Certificates>,
 }
 
@@ -178,7 +178,7 @@ pub struct ReplicationInfo {
     pub backlog_size: u64,
 }
 
-/// `getrusage`, in microseconds.
+/// The CPU times from `getrusage`, in microseconds.
 #[derive(Clone, Debug, Default)]
 pub struct CpuInfo {
     pub sys_us: u64,

@@ -43,7 +43,7 @@ pub enum Reason {
     ModuleData {
         id: u64,
     },
-    /// Functions in the form of a release candidate of Redis 7.
+    /// A function in the format that only release candidates of Redis 7.0 wrote.
     OldFunctions,
     /// An expiry or access time that is not followed by a key.
     NoKey(u8),

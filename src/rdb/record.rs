@@ -128,7 +128,7 @@ impl<'a> Records<'a> {
         Records { rest: bytes, max_string_bytes }
     }
 
-    /// Returns the number of unread bytes.
+    /// Returns the number of bytes in the batch that have not been read yet.
     pub fn rest(&self) -> usize {
         self.rest.len()
     }

@@ -243,17 +243,17 @@ mod tests {
         #[test]
         fn sorted_sets_round_trip(
             pairs in prop::collection::btree_map(prop_oneof!["[a-d]{0,4}", "[0-9]{1,20}"], score(), 1..40),
-            most in 0usize..40,
+            max_entries in 0usize..40,
         ) {
             let mut encodings = Encodings::default();
-            encodings.zset.entries = most;
+            encodings.zset.entries = max_entries;
             let mut zset = Zset::new();
             for (name, score) in &pairs {
                 zset.insert(*score, name.as_bytes());
             }
-            let value = value_of(zset, pairs.len() <= most).expect("not empty");
+            let value = value_of(zset, pairs.len() <= max_entries).expect("not empty");
             let (kind, bytes) = written(&value);
-            prop_assert_eq!(kind == PACKED, pairs.len() <= most);
+            prop_assert_eq!(kind == PACKED, pairs.len() <= max_entries);
             let read = read(kind, &mut &bytes[..], LONGEST, &encodings).expect("sound");
             prop_assert_eq!(elements(&read), elements(&value));
             prop_assert_eq!(written(&read), (kind, bytes.clone()));

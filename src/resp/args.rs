@@ -41,8 +41,8 @@ impl Span {
         (self.start != SEPARATE).then(|| self.start as usize..self.start as usize + self.len as usize)
     }
 
-    /// Returns the span adjusted for a buffer whose content moved by `delta` bytes, and for `bigs` separate allocations
-    /// inserted before its own.
+    /// Returns the span after its bytes have moved by `delta` within the buffer, and `bigs` other separate allocations
+    /// have been inserted at the front of the list.
     pub fn moved(self, delta: isize, bigs: usize) -> Span {
         match self.separate_index() {
             Some(index) => Span::separate(index + bigs),
@@ -83,7 +83,7 @@ impl<'a> Args<'a> {
         const LINE_END: &[u8] = b"\r\n";
         let frame = self.frame()?;
         let ends_at = |at: usize| frame.get(at..at + LINE_END.len()) == Some(LINE_END);
-        // Lengths have no leading zeros, so the count determines the length of its line.
+        // The parser accepts no leading zeros, so the argument count determines the length of the `*<count>` line.
         let count_digits = self.spans.len().checked_ilog10()? as usize + 1;
         let clean = |span: &Span| {
             let start = span.start as usize;

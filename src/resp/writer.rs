@@ -198,7 +198,7 @@ pub fn write_command<'a>(out: &mut Vec<u8>, count: usize, words: impl Iterator<I
 pub struct Writer<'a> {
     out: &'a mut Out,
     proto: Proto,
-    /// Strings are omitted once `out` exceeds this size.
+    /// The reply size limit in bytes. Once `out` exceeds it, further strings are omitted.
     max_bytes: usize,
 }
 

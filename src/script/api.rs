@@ -86,7 +86,8 @@ unsafe extern "C-unwind" fn acl_check_cmd(l: State) -> c_int {
     // SAFETY: `ask_host` leaves the reply on top, which is a table if it is an error.
     unsafe {
         if !ask_host(l, Suspension::Check) {
-            // No command has failed, so the error has not been counted.
+            // The error comes from the ACL check and not from a failed command, so clear the flag that marks it as
+            // counted in the error statistics.
             Slot::Counted.push(l);
             lua_pushnil(l);
             lua_rawset(l, -3);

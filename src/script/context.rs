@@ -15,13 +15,14 @@ use super::register_function::Registered;
 use super::vm::{Reference, Vm};
 use crate::resp::{Out, Proto, Span};
 
-/// The number of Lua instructions between two ticks.
+/// The number of Lua instructions between two ticks. A tick is a point at which a script yields to the host, so that
+/// the host can check the time.
 const TICK_INSTRUCTIONS: usize = 10_000;
 /// The shortest tick interval. One instruction, such as a string comparison, can take time proportional to the heap
 /// size, so ticks become more frequent as the heap grows.
 const MIN_TICK_INSTRUCTIONS: usize = 200;
 const TICK_SCALE_BYTES: usize = 1 << 20;
-/// The cost, for [`charge`], of one loop iteration in a library function.
+/// The cost of one loop iteration in a library function, in the unit that [`charge`] takes (bytes).
 pub const STEP: usize = 64;
 
 thread_local! {
@@ -66,7 +67,8 @@ pub struct Settings {
 
 #[derive(Default)]
 pub struct Buffers {
-    /// The arguments of a call. Afterwards it holds the reply, if that must be made contiguous.
+    /// The arguments of a `redis.call`. Afterwards the buffer is reused for the command's reply, if that has
+    /// attachments and must be made contiguous.
     pub words: Vec<u8>,
     pub spans: Vec<Span>,
     /// The reply to a call, and finally the script's own reply.
@@ -94,7 +96,8 @@ pub struct Context {
     pub yielder: Cell<*const Yielder<(), Suspension>>,
     /// `thread`, or the Lua coroutine in which the run was suspended.
     pub suspended_in: Cell<State>,
-    /// The host may access these after a call and after the run ends. Otherwise they belong to the script.
+    /// The command and reply buffers. The host may access them while the script waits for a command and after the run
+    /// ends. At all other times they belong to the script.
     pub buffers: UnsafeCell<Buffers>,
     pub failure: Cell<Option<Failure>>,
     /// The functions that a library has registered so far.
@@ -136,13 +139,14 @@ impl Context {
 
     /// Ends the run in a way that the script cannot catch.
     pub unsafe fn out_of_memory(&self, l: State) -> ! {
-        // SAFETY: by the shared contract no frame needs to be dropped, so the stack may be abandoned.
+        // SAFETY: by the contract in `script/mod.rs` no frame needs to be dropped, so the stack may be abandoned.
         unsafe { self.suspend(l, Suspension::OutOfMemory) };
         unreachable!("a run that is out of memory is not resumed")
     }
 }
 
-/// Charges the budget for work that executes no Lua instructions, measured in bytes. May suspend the run, and needs two
+/// Accounts for native work, which executes no Lua instructions and so never reaches the instruction hook. `bytes`
+/// measures the work, and is subtracted from the budget until the next checkpoint. May suspend the run, and needs two
 /// free stack slots.
 #[inline]
 pub unsafe fn charge(l: State, bytes: usize) {

@@ -8,7 +8,7 @@ use crate::resp::{DoubleText, Proto, Span, Writer};
 use crate::types::numbers::{as_integer, parse_i64};
 
 pub const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
-/// The Lua stack slots needed per nesting level of a reply, including those for a checkpoint.
+/// The Lua stack slots needed per nesting level of a reply, including those that [`charge`] needs to suspend the run.
 const LEVEL_SLOTS: c_int = 8;
 /// The size limit of a command, because argument offsets have 32 bits.
 const MAX_CALL_BYTES: usize = i32::MAX as usize;
@@ -157,7 +157,7 @@ unsafe fn push_pairs(l: State, input: &mut &[u8], count: i64, push_value: unsafe
     }
 }
 
-/// Raises an error unless both stacks have room for one more level of a reply.
+/// Raises an error unless the Lua stack and the native stack both have room for one more nesting level of a reply.
 unsafe fn check_nesting(l: State) {
     // SAFETY: replies are converted inside a run, and this frame owns nothing.
     unsafe {
@@ -178,7 +178,7 @@ unsafe fn take_line<'a>(l: State, input: &mut &'a [u8], len: usize) -> &'a [u8] 
 
 #[cold]
 unsafe fn malformed(l: State) -> ! {
-    // SAFETY: the shared contract allows an error here.
+    // SAFETY: the contract in `script/mod.rs` allows raising an error here.
     unsafe { raise_error(l, "The reply of the command cannot be converted to a Lua value") }
 }
 
@@ -195,7 +195,7 @@ pub unsafe fn push_coded_error(l: State, text: &[u8]) {
 }
 
 pub unsafe fn push_error(l: State, message: &str) {
-    // SAFETY: the shared contract provides the four slots that this needs.
+    // SAFETY: the contract in `script/mod.rs` provides the four stack slots that this needs.
     unsafe { push_error_parts(l, b"ERR ", message.as_bytes()) };
 }
 
@@ -381,7 +381,7 @@ impl<'a> Encoder<'a> {
             }
             lua_pushnil(l);
             for _ in 0..count {
-                // Another run of the same library can change the table during a tick.
+                // Another run of the same library can change the table while this run is suspended.
                 if lua_next(l, -2) == 0 {
                     raise_error(l, "The table was changed while it was converted to a reply");
                 }

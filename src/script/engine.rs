@@ -216,7 +216,7 @@ impl Engine {
         let prefix = "ERR Error compiling script (new function): ";
         let function = self.pool()?.vm.compile(source, c"@user_script", Slot::ScriptEnv, prefix)?;
         let script = register(&self.registry);
-        // SHA-1 has collisions. As in Redis, the first body wins.
+        // SHA-1 has collisions. As in Redis, the body that was registered first under a SHA-1 is the one that runs.
         if *script.body != *body {
             return self.program(Source::Sha, &script.sha);
         }

@@ -20,7 +20,8 @@ const MIN_LIMIT_BYTES: usize = 256 << 10;
 /// The factor by which the heap may exceed the limit. It leaves room for garbage and for the temporary copy made while
 /// building a string.
 const OVERSHOOT: usize = 3;
-/// Work between two checkpoints, in bytes allocated or scanned.
+/// The work that a script may do between two checkpoints (memory check and yield to the host), in bytes allocated or
+/// scanned.
 const BUDGET_BYTES: isize = 1 << 20;
 /// Lua's objects consist of pointers and doubles.
 const ALIGN: usize = 8;
@@ -34,7 +35,7 @@ pub struct Heap {
     threshold: Cell<usize>,
     /// The work remaining until the next checkpoint.
     budget: Cell<isize>,
-    /// Set while the host collects garbage.
+    /// Whether the memory limit is lifted, which it is while the host collects garbage.
     pub unlimited: Cell<bool>,
     /// The Lua thread that is currently executing a script, or null.
     pub running: Cell<*mut lua_State>,
@@ -132,7 +133,8 @@ pub unsafe extern "C" fn allocate(heap: *mut c_void, block: *mut c_void, old: us
         if !moved.is_null() {
             heap.used.set(used);
         } else if new <= old {
-            // The collector shrinks the stacks of suspended threads, where no error can be raised.
+            // Abort if shrinking fails: the collector shrinks the stacks of suspended threads, where no Lua error can
+            // be raised.
             alloc::handle_alloc_error(layout(new));
         }
         moved.cast()

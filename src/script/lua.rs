@@ -53,7 +53,8 @@ const NAMES: [(Slot, &str); 15] = [
     (Slot::Set, "set"),
     (Slot::Counted, "ignore_error_stats_update"),
     (Slot::Index, "__index"),
-    // Lua creates these two strings outside a protected call, where a failed allocation would end the process.
+    // Intern these two messages in advance. Lua would otherwise create them outside a protected call, where a failed
+    // allocation would end the process.
     (Slot::StackOverflow, "C stack overflow"),
     (Slot::HandlerFailed, "error in error handling"),
 ];
@@ -62,7 +63,7 @@ impl Slot {
     pub unsafe fn reserve_all(l: State) {
         // SAFETY: each value is popped into the registry right after it is pushed.
         unsafe {
-            // Index 0 is the free list of `luaL_unref`, which never allocates once that exists.
+            // Index 0 holds the free list of `luaL_unref`. Creating it here ensures that `luaL_unref` never allocates.
             for index in 0..=Slot::LoadGlobals as c_int {
                 lua_pushinteger(l, 0);
                 lua_rawseti_(l, LUA_REGISTRYINDEX, index);
@@ -176,9 +177,10 @@ pub unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int 
             push_bytes(l, b"source text is too long");
             return LUA_ERRSYNTAX;
         }
-        // Reject bytecode: after a space, its first byte is a syntax error.
+        // Reject bytecode: with a space in front, its first byte is parsed as source and causes a syntax error.
         let source = if source.starts_with(b"\x1b") { b" \x1b" } else { source };
-        // The parser does not anchor the chunk's name (CVE-2025-49844). The step restarts the collector.
+        // Stop the collector during the load, because the parser does not protect the chunk's name from it
+        // (CVE-2025-49844). The `LUA_GCSTEP` below restarts the collector.
         let before_kb = lua_gc(l, LUA_GCCOUNT, 0);
         lua_gc(l, LUA_GCSTOP, 0);
         let load = |source: &[u8]| luaL_loadbuffer(l, source.as_ptr().cast(), source.len(), name.as_ptr());

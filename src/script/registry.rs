@@ -65,7 +65,8 @@ pub struct RegistryStats {
 pub struct Registry {
     scripts: Mutex<Scripts>,
     libraries: Mutex<Libraries>,
-    /// The logical LRU clock. It advances by two for each new script, which gets the odd value in between.
+    /// The logical clock for LRU eviction of scripts. Adding a script advances it by two, and the new script gets the
+    /// odd value in between as its last-use time.
     clock: AtomicU64,
     /// The total number of scripts flushed or evicted.
     removals: AtomicU64,

@@ -25,7 +25,8 @@ use crate::resp::{Args, Out, Proto, Writer};
 /// The maximum number of concurrent runs per shard. Each takes two of the roughly 65,000 memory mappings that a process
 /// may have.
 pub const MAX_RUNS: usize = 4096;
-/// The address space of a native stack: the reserve, plus a recursion over the 8000 slots of a Lua stack.
+/// The size of a run's native stack, as address space: [`STACK_RESERVE_BYTES`], plus room for a recursion as deep as
+/// the 8000 slots of a Lua stack allow.
 const STACK_BYTES: usize = 8 << 20;
 /// The part of a stack reserved for Lua's 225 nested C calls and one pattern match.
 const STACK_RESERVE_BYTES: usize = 4 << 20;
@@ -158,7 +159,7 @@ impl Pool {
 pub struct Run {
     pool: Rc<Pool>,
     program: Program,
-    /// An owned box, to which the suspended stack has references.
+    /// The run's context: an owned box, held as a raw pointer because the suspended stack has references to it.
     context: NonNull<Context>,
     coroutine: ManuallyDrop<Coroutine<(), Suspension, c_int>>,
     last: Event,

@@ -20,7 +20,8 @@ use mlua_sys::{LUA_TSTRING, LUA_TUSERDATA};
 /// takes several cycles per byte, which is too slow for values. The limit covers names, UUIDs and SHA-1 digests.
 const MAX_REDIS_HASH_BYTES: usize = 40;
 
-/// The collector alternates between two white marks. An object with the other one is garbage that awaits the sweep.
+/// The bits of the collector's two white marks, which alternate between cycles. An object with the white mark that is
+/// not the current one is garbage that awaits the sweep.
 const WHITE_MARKS: u8 = 0b11;
 /// The phase in which the collector walks the buckets by index.
 const SWEEPING_STRINGS: u8 = 2;

@@ -91,7 +91,8 @@ fn split_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8],
 
 /// Parses `<marker>[sign]<digits>`, or empty input as 0. A huge exponent saturates.
 fn scan_exponent(text: &[u8], marker: u8) -> Option<i64> {
-    /// Too large for any number of digits to offset, and small enough that sums cannot overflow.
+    /// The value at which exponents saturate: too large for any number of digits to offset, and small enough that sums
+    /// cannot overflow.
     const MAX_EXPONENT: i64 = 1 << 60;
     let Some((&first, rest)) = text.split_first() else { return Some(0) };
     if first.to_ascii_lowercase() != marker {
@@ -150,7 +151,8 @@ impl Decimal<'_> {
 
 /// Rounds `numerator / denominator`. Neither may be zero.
 fn round_quotient(mut numerator: BigUint, mut denominator: BigUint, format: Format) -> Rounded {
-    /// Wider than any format's mantissa plus a guard bit, and fits in a `u128` even if the quotient is one bit longer.
+    /// The precision of the quotient. It is wider than any format's mantissa plus a guard bit, and fits in a `u128`
+    /// even if the quotient is one bit longer.
     const QUOTIENT_BITS: i64 = 100;
     let shift = QUOTIENT_BITS + denominator.bits() as i64 - numerator.bits() as i64;
     if shift >= 0 {

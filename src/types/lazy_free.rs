@@ -24,14 +24,14 @@ impl Pending {
     fn heap_bytes(&self) -> usize {
         match self {
             Pending::Object(object) => object.heap_bytes(),
-            Pending::Trimmed(debris) => debris.heap_bytes(),
+            Pending::Trimmed(nodes) => nodes.heap_bytes(),
         }
     }
 
     fn drop_some(&mut self, budget: usize) -> bool {
         match self {
             Pending::Object(object) => object.drop_some(budget),
-            Pending::Trimmed(debris) => debris.drop_some(budget),
+            Pending::Trimmed(nodes) => nodes.drop_some(budget),
         }
     }
 }
@@ -66,9 +66,9 @@ pub fn free_later(object: Box<Object>) {
 }
 
 /// Frees nodes trimmed from a list, incrementally if there are many.
-pub fn free_trimmed_later(debris: TrimmedNodes) {
-    if debris.len() > MAX_IMMEDIATE_ELEMENTS as u64 && is_enabled() {
-        enqueue(Pending::Trimmed(debris));
+pub fn free_trimmed_later(nodes: TrimmedNodes) {
+    if nodes.len() > MAX_IMMEDIATE_ELEMENTS as u64 && is_enabled() {
+        enqueue(Pending::Trimmed(nodes));
     }
 }
 

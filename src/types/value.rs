@@ -68,7 +68,7 @@ pub enum CollectionRef<'a, T> {
 }
 
 /// A collection borrowed for writing. To change a packed one, pass the new bytes to
-/// [`KeyView::set_packed`](super::KeyView::set_packed).
+/// [`KeyView::set_packed`](crate::keyspace::KeyView::set_packed).
 pub enum CollectionMut<'a, T> {
     Packed(&'a [u8]),
     Full(&'a mut T),

@@ -70,7 +70,8 @@ fn accept(
     let (socket, peer) = listener.accept()?;
     let peer = peer.as_socket().ok_or(io::ErrorKind::Unsupported)?;
     net::prepare_tcp(&socket, Duration::ZERO);
-    // Use the address from `accept`: a reset socket has no peer address, and a client without one counts as local.
+    // Use the address from `accept`: a socket that was reset has no peer address, and a client without an address
+    // counts as local.
     let ends = net::Endpoints { peer: Some(peer), ..net::endpoints(&socket) };
     let exchange = Exchange { slot: connections.admit(socket, peer.ip()), ends, config: node.config(), node, console };
     let serve = move || match exchange.serve() {

@@ -40,7 +40,7 @@ pub struct Lines {
     pub metrics: &'static [Metric],
 }
 
-/// The label, if any, that receives the name of an INFO line.
+/// How the name of an INFO line becomes a label: not at all, or as the named label, with or without the line's prefix.
 pub enum Key {
     None,
     WithoutPrefix(&'static str),

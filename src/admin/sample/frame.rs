@@ -155,6 +155,6 @@ fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
         unit += 1;
     }
     let decimals = usize::from(unit > 0 && number < 100.0);
-    // An empty sum is negative zero.
+    // The sum of no floats is negative zero, so `abs` avoids printing "-0".
     format!("{:.decimals$}{}", number.abs(), units[unit])
 }

@@ -82,9 +82,9 @@ fn panels(report: &Reply, now: &InfoSnapshot, origin: &str) -> [Panel; 2] {
     let total = sampled.max(slots.values().sum());
     let ranked = |note, mut all: Vec<(String, u16, f64)>| {
         all.sort_by(|a, b| b.2.total_cmp(&a.2));
-        let most = all.first().map_or(0.0, |first| first.2);
+        let max_weight = all.first().map_or(0.0, |first| first.2);
         let row = |(name, slot, weight)| {
-            Row::new([name, now.shard_of(slot), percent(share(weight, total))]).with_bar(weight, most)
+            Row::new([name, now.shard_of(slot), percent(share(weight, total))]).with_bar(weight, max_weight)
         };
         Panel { note, rows: all.into_iter().take(MAX_ROWS).map(row).collect() }
     };

@@ -25,7 +25,8 @@ use crate::resp::reply::Reply;
 const MAX_ROWS: usize = 8;
 /// The maximum number of samples in the charts.
 const MAX_POINTS: usize = 120;
-/// Every shard takes part in a sample, so the sampling interval is one second per this many shards.
+/// The number of shards per second of sampling interval. Every shard takes part in a sample, so a node with more shards
+/// is sampled less often.
 const SHARDS_PER_SECOND: usize = 4;
 /// The number of missed intervals after which the sampler resets. Otherwise the average over the pause would be shown
 /// as current.
@@ -79,7 +80,8 @@ impl Sampler {
         if self.before.as_ref().is_some_and(|before| before.text("run_id") != now.text("run_id")) {
             *self = Sampler::default();
         }
-        // Count the sample first, so that a reply that breaks the connection does not break the next sample too.
+        // Advance the counter first: if one of the occasional queries below breaks the connection, the next sample
+        // skips that query.
         let turn = self.samples;
         self.samples += 1;
         if turn == 1 || turn.is_multiple_of(SLOW_REFRESH_SAMPLES) {

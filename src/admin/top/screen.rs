@@ -9,12 +9,12 @@ const MIN_PANEL_WIDTH: usize = 38;
 const MIN_NAME_WIDTH: usize = 18;
 const BAR_WIDTH: usize = 16;
 const CHART_LABEL_WIDTH: usize = 18;
-/// The label of each chart, and the index of its latency percentile.
+/// The label of each chart, and the index of its percentile in `Point::latency_us` (`None` for the throughput chart).
 const CHARTS: [(&str, Option<usize>); 4] = [("Ops/s", None), ("p99", Some(1)), ("p50", Some(0)), ("p99.9", Some(2))];
 const COMPACT_BELOW_LINES: usize = 36;
 const LEVELS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
-/// The parameter of the terminal's SGR sequence.
+/// A text style. Each value is the parameter of the terminal's SGR escape sequence for that style.
 #[derive(Clone, Copy)]
 pub enum Style {
     Plain = 0,
@@ -112,11 +112,11 @@ fn chart(frame: &Frame, name: &str, rank: Option<usize>, width: usize) -> Line {
         Some(rank) => point.latency_us.map(|bounds| bounds[rank] as f64),
         None => Some(point.operations),
     });
-    let most = values.clone().flatten().fold(0.0, f64::max);
-    let level = |value| LEVELS[(share(value, most) * (LEVELS.len() - 1) as f64).round() as usize];
+    let peak = values.clone().flatten().fold(0.0, f64::max);
+    let level = |value| LEVELS[(share(value, peak) * (LEVELS.len() - 1) as f64).round() as usize];
     let marks: String = values.map(|value| value.map_or(' ', level)).collect();
-    let most = if rank.is_some() { microseconds(most) } else { count(most) };
-    label.and(Style::Faint, format!("max {most}")).fitted(CHART_LABEL_WIDTH).and(Style::Accent, marks)
+    let peak = if rank.is_some() { microseconds(peak) } else { count(peak) };
+    label.and(Style::Faint, format!("max {peak}")).fitted(CHART_LABEL_WIDTH).and(Style::Accent, marks)
 }
 
 fn panels(frame: &Frame, width: usize, layout: Layout) -> Vec<Line> {
@@ -145,8 +145,8 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
         let parts = note.chunks(width.max(1)).map(|part| Line::of(Style::Faint, String::from_iter(part)));
         return [title].into_iter().chain(parts).collect();
     }
-    let most_rows = if matches!(topic, Topic::Shards | Topic::Replication) { layout.nodes } else { layout.ranks };
-    let rows = &panel.rows[..panel.rows.len().min(most_rows)];
+    let max_rows = if matches!(topic, Topic::Shards | Topic::Replication) { layout.nodes } else { layout.ranks };
+    let rows = &panel.rows[..panel.rows.len().min(max_rows)];
     let hidden =
         if rows.len() < panel.rows.len() { format!("{}/{} ", rows.len(), panel.rows.len()) } else { String::new() };
     let head = Row { cells: topic.columns().iter().map(|&name| name.into()).collect(), ..Row::default() };

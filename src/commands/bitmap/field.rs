@@ -73,9 +73,9 @@ impl FieldType {
         }
     }
 
-    /// Converts the argument of SET to the input for `fit`. For an unsigned field, a negative value counts as far above
-    /// the range. For a signed field, so does a value more than `i64::MAX` below its maximum. Redis saturates this way,
-    /// and nodes that run the same commands must end with the same data.
+    /// Converts the argument of SET to the input for `fit`. A negative value for an unsigned field is treated as far
+    /// above the field's range. So is a value for a signed field that is more than `i64::MAX` below the field's
+    /// maximum. Redis saturates this way, and nodes that run the same commands must end with the same data.
     fn widen_set_value(self, value: i64) -> i128 {
         let too_far_below = self.bits < 64 && self.max() - i128::from(value) > i128::from(i64::MAX);
         if !self.signed || too_far_below { i128::from(value as u64) } else { i128::from(value) }
@@ -243,7 +243,7 @@ fn window(operation: &Operation) -> std::ops::RangeInclusive<usize> {
     (operation.offset / BITS_PER_BYTE) as usize..=(operation.last_bit() / BITS_PER_BYTE) as usize
 }
 
-/// Returns the distance from the field's last bit to the low end of its window.
+/// Returns the number of bits between the end of the field and the end of its last byte.
 fn shift(operation: &Operation) -> u32 {
     (BITS_PER_BYTE - 1 - operation.last_bit() % BITS_PER_BYTE) as u32
 }

@@ -28,11 +28,11 @@ pub(super) enum Subcommand {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Filter {
-    /// Sorted. Empty matches any client.
+    /// The client IDs to match, sorted. An empty list matches any client.
     ids: Vec<i64>,
-    /// Sorted.
+    /// The client IDs given with NOT-ID, sorted.
     excluded_ids: Vec<i64>,
-    /// At most one of each kind.
+    /// The conditions that a client must meet, at most one of each kind.
     required: Vec<Condition>,
     /// The conditions of the `NOT-` forms, at most one of each kind.
     excluded: Vec<Condition>,

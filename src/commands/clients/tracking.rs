@@ -127,7 +127,8 @@ impl Options {
     fn check_overlap(&self, before: Option<&Settings>) -> Result<(), Error> {
         let existing = || before.iter().flat_map(|before| &before.prefixes);
         let Some(first) = first_overlap(existing(), &self.prefixes) else { return Ok(()) };
-        // Unless this is the first prefix, Redis executes the request after the error, and so replies twice.
+        // Reject the whole request. Redis does so only for the first prefix; for a later one it executes the request
+        // after the error, and so replies twice.
         let prefix = &self.prefixes[first];
         let overlaps = |other: &&Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
         let (what, other) = match existing().find(overlaps) {
@@ -142,8 +143,8 @@ impl Options {
     }
 }
 
-/// Returns the index of the first `new` prefix that overlaps another new prefix or a `known` one. In sorted order, all
-/// strings that start with a prefix directly follow it.
+/// Returns the index of the first `new` prefix that overlaps another new prefix or a `known` one. The search relies on
+/// sorting, which places all strings that start with a prefix directly after it.
 fn first_overlap<'a>(known: impl Iterator<Item = &'a Vec<u8>>, new: &'a [Vec<u8>]) -> Option<usize> {
     const KNOWN: usize = usize::MAX;
     let known = known.map(|prefix| (prefix, KNOWN));

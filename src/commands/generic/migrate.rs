@@ -10,7 +10,7 @@ use crate::resp::Args;
 
 const KEY: usize = 3;
 const FIRST_OPTION: usize = 6;
-/// Replaces a timeout that is not positive.
+/// The timeout to use if the `timeout` argument is zero or negative.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
 
 const KEY_AND_KEYS: Error =

@@ -66,7 +66,7 @@ pub fn type_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub fn rename(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
     require_key(ctx, from)?;
-    // Removes the destination first if it has expired.
+    // The lookup removes the destination key if it has expired.
     ctx.keys.kind(to);
     move_value(ctx, from, to);
     ctx.out.ok();

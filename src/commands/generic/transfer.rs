@@ -82,7 +82,7 @@ enum Access {
 
 struct RestoreOptions {
     existing: IfExists,
-    /// ABSTTL
+    /// ABSTTL: the TTL argument is a Unix time in milliseconds.
     ttl_is_absolute: bool,
     access: Access,
 }

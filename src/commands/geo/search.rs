@@ -29,7 +29,7 @@ enum SearchSyntax {
     Search,
 }
 
-/// The destination of the results.
+/// Which argument, if any, names the key in which a search command stores its results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Target {
     Reply,
@@ -68,7 +68,7 @@ impl Centre {
 struct StoreOption {
     /// Index of the destination key argument.
     key: usize,
-    /// STOREDIST
+    /// Whether the option is STOREDIST.
     distances: bool,
 }
 
@@ -120,10 +120,10 @@ struct Request<'a> {
     order: Option<Order>,
     /// The maximum number of results.
     count: Option<usize>,
-    /// ANY
+    /// ANY: stop searching as soon as `count` matches are found.
     any: bool,
     store: Option<&'a [u8]>,
-    /// STOREDIST
+    /// STOREDIST: store distances as the scores, instead of geohashes.
     stores_distance: bool,
 }
 

@@ -74,7 +74,8 @@ impl Draft<'_> {
         if let DraftEncoding::Compact(bytes) = &mut self.form {
             if self.limits.allow(field, value) {
                 let prior = compact::set(bytes, field, value, ttl);
-                // As in Redis, check this even if no field was added: the limit may have been lowered.
+                // As in Redis, check the field count even if no field was added, because the limit may have been
+                // lowered.
                 if !self.limits.allow_fields(compact::len(bytes)) {
                     self.grow();
                 }
@@ -132,8 +133,9 @@ impl Draft<'_> {
 }
 
 impl Ctx<'_> {
-    /// Runs `work` to modify the hash at `key` and write the reply. A missing key is an empty hash. If `work` fails, it
-    /// must have done neither. `fields` are the fields it modifies.
+    /// Runs `work`, which modifies the hash at `key` and writes the reply. A missing key is treated as an empty hash.
+    /// If `work` fails, it must not have modified the hash or written a reply. `fields` are the fields that it
+    /// modifies.
     pub(super) fn change_hash<'n, R>(
         &mut self,
         key: &[u8],
@@ -150,36 +152,36 @@ impl Ctx<'_> {
                     let before = full.earliest_expiry();
                     let mut draft = Draft { form: DraftEncoding::Full(full), limits, changed: false };
                     let result = work(&mut draft, &mut self.out)?;
-                    let fate = draft.effect();
+                    let key_effect = draft.effect();
                     let after = full.earliest_expiry();
                     if before != after {
                         self.keys.field_expiry_changed(key, before, after);
                     }
-                    match fate {
+                    match key_effect {
                         KeyEffect::Unchanged => {}
                         KeyEffect::Changed => self.keys.changed(key),
                         KeyEffect::Removed => drop(self.keys.remove(key)),
                     }
-                    return Ok((result, fate));
+                    return Ok((result, key_effect));
                 }
             }
             let mut draft = Draft { form: DraftEncoding::Compact(scratch), limits, changed: false };
             let result = work(&mut draft, &mut self.out)?;
-            let fate = draft.effect();
-            match (fate, draft.form) {
+            let key_effect = draft.effect();
+            match (key_effect, draft.form) {
                 (KeyEffect::Unchanged, _) | (KeyEffect::Changed, DraftEncoding::Full(_)) => {}
                 (KeyEffect::Removed, _) => drop(self.keys.remove(key)),
                 (KeyEffect::Changed, DraftEncoding::Compact(bytes)) => self.keys.set_packed::<Hash>(key, bytes),
                 (KeyEffect::Changed, DraftEncoding::Grown(full)) => self.keys.set_full(key, full),
             }
-            Ok((result, fate))
+            Ok((result, key_effect))
         })
     }
 
     /// Emits the keyspace event `name` for a modified hash, followed by `del` if the key was removed.
-    pub(super) fn notify_hash_change(&mut self, key: &[u8], name: &'static str, fate: KeyEffect) {
+    pub(super) fn notify_hash_change(&mut self, key: &[u8], name: &'static str, key_effect: KeyEffect) {
         self.hash_event(key, name);
-        if fate == KeyEffect::Removed {
+        if key_effect == KeyEffect::Removed {
             self.event(key, "del");
         }
     }

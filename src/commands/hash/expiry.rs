@@ -37,7 +37,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let options = ExpireOptions::parse(args, &FIELDS)?;
     let ends = FieldExpiry::at(ctx, at_ms);
     let mut touched = ChangedFields::new(ctx);
-    let ((), fate) = ctx.change_hash(key, options.fields(), |hash, out| {
+    let ((), effect) = ctx.change_hash(key, options.fields(), |hash, out| {
         out.array(options.fields().len());
         for field in options.fields() {
             let answer = expire_field(hash, field, at_ms, &options, ends);
@@ -48,7 +48,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
         }
         Ok(())
     })?;
-    ends.notify_and_propagate(ctx, key, &touched, fate);
+    ends.notify_and_propagate(ctx, key, &touched, effect);
     ctx.changed(touched.count);
     Ok(())
 }
@@ -100,14 +100,14 @@ impl FieldExpiry {
         ctx: &mut Ctx<'_>,
         key: &[u8],
         touched: &ChangedFields<'_>,
-        fate: KeyEffect,
+        effect: KeyEffect,
     ) {
         if touched.count == 0 {
             return;
         }
         match self {
             FieldExpiry::Now => {
-                ctx.notify_hash_change(key, "hdel", fate);
+                ctx.notify_hash_change(key, "hdel", effect);
                 ctx.propagate_fields(&[b"HDEL", key], &touched.fields);
             }
             FieldExpiry::At(at_ms) => {
@@ -132,7 +132,7 @@ pub fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
-    let ((), fate) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
+    let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
         for field in args.iter_from(first) {
             out.int(match hash.prior(field) {
@@ -146,7 +146,7 @@ pub fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         Ok(())
     })?;
-    if fate != KeyEffect::Unchanged {
+    if effect != KeyEffect::Unchanged {
         ctx.hash_event(key, "hpersist");
         ctx.changed(1);
     }

@@ -20,7 +20,7 @@ pub fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
-    let (deleted, fate) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
+    let (deleted, effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
         let mut deleted = 0;
         for field in args.iter_from(first) {
@@ -30,7 +30,7 @@ pub fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Ok(deleted)
     })?;
     if deleted > 0 {
-        ctx.notify_hash_change(key, "hdel", fate);
+        ctx.notify_hash_change(key, "hdel", effect);
         ctx.propagate_fields(&[b"HDEL", key], &args.iter_from(first).collect::<Vec<_>>());
         ctx.changed(deleted);
     }
@@ -60,7 +60,7 @@ pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let first = FIELDS.first(args, at)?;
     let mut touched = ChangedFields::new(ctx);
-    let ((), fate) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
+    let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
         for field in args.iter_from(first) {
             write_field(hash, out, field);
@@ -75,7 +75,7 @@ pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         Ok(())
     })?;
-    if fate == KeyEffect::Unchanged {
+    if effect == KeyEffect::Unchanged {
         return Ok(());
     }
     match then {
@@ -86,7 +86,7 @@ pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             let count = count.format(touched.fields.len()).as_bytes();
             ctx.propagate_fields(&[b"HPERSIST", key, b"FIELDS", count], &touched.fields);
         }
-        AfterRead::Expire(ending) => ending.notify_and_propagate(ctx, key, &touched, fate),
+        AfterRead::Expire(ending) => ending.notify_and_propagate(ctx, key, &touched, effect),
     }
     ctx.changed(touched.count);
     Ok(())
@@ -105,7 +105,7 @@ pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut touched = ChangedFields::new(ctx);
     // Fields that keep their expiry.
     let (propagates, mut kept) = (ctx.propagates(), Vec::new());
-    let (sets, fate) = ctx.change_hash(key, options.fields(), |hash, _| {
+    let (sets, effect) = ctx.change_hash(key, options.fields(), |hash, _| {
         if !options.allow(|field| hash.prior(field).is_some()) {
             return Ok(false);
         }
@@ -126,12 +126,13 @@ pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return Ok(());
     }
     ctx.hash_event(key, "hset");
-    // Propagate older commands than HSETEX. Fields that expired immediately need no HSET.
+    // Propagate HSET and an expiry command instead of HSETEX, which older replicas lack. Fields that expired
+    // immediately need no HSET.
     if propagates && ending != Some(FieldExpiry::Now) {
         ctx.propagate_fields(&[b"HSET", key], &options.data().collect::<Vec<_>>());
     }
     if let Some(ending) = ending {
-        ending.notify_and_propagate(ctx, key, &touched, fate);
+        ending.notify_and_propagate(ctx, key, &touched, effect);
     }
     kept.into_iter().for_each(|(at_ms, field)| ctx.propagate_field_expiry(key, at_ms, &[field]));
     ctx.changed(touched.count);

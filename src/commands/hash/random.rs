@@ -9,7 +9,8 @@ use crate::keyspace::{CollectionRef, Rng};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::hash::{Hash, compact};
 
-/// To pick at least one in this many distinct fields of a hash, a single pass is cheaper than random draws.
+/// If at least 1/n of a hash's fields are requested without repeats, one pass over all fields is cheaper than random
+/// draws.
 const SINGLE_PASS_RATIO: usize = 3;
 
 /// The content of the reply for each field.

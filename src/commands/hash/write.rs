@@ -61,11 +61,11 @@ pub fn hsetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// HDEL key field [field ...]
 pub fn hdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let (deleted, fate) = ctx.change_hash(key, args.iter_from(2), |hash, _| {
+    let (deleted, effect) = ctx.change_hash(key, args.iter_from(2), |hash, _| {
         Ok(args.iter_from(2).filter(|field| hash.delete(field)).count())
     })?;
     if deleted > 0 {
-        ctx.notify_hash_change(key, "hdel", fate);
+        ctx.notify_hash_change(key, "hdel", effect);
         ctx.changed(deleted as u64);
     }
     ctx.out.int(deleted as i64);

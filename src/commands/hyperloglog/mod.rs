@@ -49,8 +49,9 @@ pub fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Some(value) => {
             let value = bytes(value)?;
             let encoding = hll::validate(value)?;
-            // Most elements change no register. Stop at the first one that does: each lookup in a sparse value may scan
-            // all registers, whereas adding the elements soon makes it dense.
+            // Most elements change no register, so check before writing. Stop checking at the first element that does:
+            // each check in a sparse value may scan all registers, whereas adding the elements soon makes the value
+            // dense.
             let mut changes = false;
             for element in args.iter_from(2) {
                 changes = hll::would_change(value, element)?;

@@ -15,7 +15,8 @@ use crate::resp::write_command;
 /// A buffer that has grown beyond this size is freed instead of reused.
 const MAX_RETAINED_BYTES: usize = 256 * 1024;
 
-/// Elements per command in [`Ctx::propagate_in_chunks`], unless the head is long.
+/// The number of elements per command in [`Ctx::propagate_in_chunks`]. It is raised if the leading arguments that each
+/// command repeats are long (see [`chunk_elements`]).
 const CHUNK_ELEMENTS: usize = 1024;
 
 /// Returns the number of elements per chunk when each chunk repeats `head`. It is `usual`, or the head's size in bytes
@@ -74,8 +75,8 @@ impl Propagation {
         self.form
     }
 
-    /// Returns the rewritten commands in RESP and their count, for [`Propagated::Rewritten`]. Several commands form one
-    /// unit.
+    /// Returns the rewritten commands in RESP and their count, for [`Propagated::Rewritten`]. Several commands are
+    /// logged as one atomic unit.
     #[inline]
     pub fn commands(&self) -> (&[u8], usize) {
         (&self.commands, self.count)

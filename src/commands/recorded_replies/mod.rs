@@ -2,7 +2,7 @@
 //!
 //! Each session starts with an empty keyspace. The sessions exclude replies that depend on the current time or differ
 //! between Redis 7.0 and 7.2. To check the recordings against a live Redis, run `REDIS_ADDR=127.0.0.1:6379 cargo test
-//! --lib expectations -- --ignored`, which **empties all databases of that Redis**.
+//! --lib recorded_replies -- --ignored`, which **empties all databases of that Redis**.
 
 mod sessions;
 

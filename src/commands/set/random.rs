@@ -14,11 +14,13 @@ use crate::types::lazy_free;
 use crate::types::set::compact;
 use crate::types::set::{Draft, Set, SetRef};
 
-/// If at least this many members are popped per member that stays, the survivors are picked instead, as in Redis.
+/// If SPOP removes at least this many members for each member that stays, it picks the members that stay instead of
+/// those to remove, as Redis does.
 const STAYING_ONE_IN: usize = 5;
-/// If more than one in this many members is requested, they are picked from a list of all members.
+/// If more than 1/n of the members are requested, they are picked from a list of all members instead of by random
+/// draws.
 const WANTED_ONE_IN: usize = 3;
-/// If fewer than one in this many members is unexpired, repeated draws use a copy of the unexpired members.
+/// If fewer than 1/n of the members are unexpired, repeated random draws use a copy of the unexpired members.
 const LIVE_ONE_IN: usize = 8;
 
 /// SPOP key [count]

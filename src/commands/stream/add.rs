@@ -100,8 +100,8 @@ impl Options {
         !self.approximate && self.references.is_none()
     }
 
-    /// Validates the options and returns the requested trim. A LIMIT from a primary is only a leftover of its client's
-    /// command, and is ignored.
+    /// Validates the options and returns the requested trim. LIMIT is ignored in a command from a primary, which has
+    /// already applied the limit and only passes on its client's argument.
     fn trim(&self, keys: &KeyView<'_>, limits: BlockLimits) -> Result<Option<Trim>, Error> {
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Error::text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
@@ -189,8 +189,8 @@ impl<'a> AddRequest<'a> {
         Ok((id, self.trim.map(|trim| trim.run(stream))))
     }
 
-    /// Propagates XADD with the assigned ID and a trim that removes the same entries on a replica. The command stays
-    /// verbatim if it already meets both conditions.
+    /// Propagates XADD with the assigned ID and a trim that removes the same entries on a replica. A command that
+    /// already has an explicit ID and such a trim is propagated verbatim.
     fn propagate(&self, ctx: &mut Ctx<'_>, id: Id, trimmed: Option<Trimmed>) {
         let Some(propagation) = &mut ctx.propagation else { return };
         if matches!(self.new, NewId::Given(_)) && self.options.are_portable() {

@@ -204,7 +204,7 @@ fn claim_one(
     let before = match found {
         Some(pending) if claim.min_idle > 0 && idle(&pending, now_ms) < claim.min_idle => return ClaimOutcome::Skipped,
         Some(pending) => pending.deliveries,
-        // Treat it as if it had just been delivered.
+        // With FORCE, an entry that is not pending is treated as if it had just been delivered once.
         None if claim.force => 1,
         None => return ClaimOutcome::Skipped,
     };

@@ -187,8 +187,8 @@ fn radix_tree_nodes(log: &Log) -> usize {
     nodes
 }
 
-/// Pops the forks that are deeper than the fork `below`. Returns the number of nodes for them and the runs leading to
-/// them.
+/// Pops the forks that are deeper than the depth `below`. Returns the number of radix tree nodes for those forks and
+/// for the runs of bytes that lead to them.
 fn close_forks(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
     let mut nodes = 0;
     while let Some(fork) = forks.pop_if(|fork| Some(*fork) > below) {

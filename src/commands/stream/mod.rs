@@ -260,7 +260,8 @@ pub fn xdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
 pub fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let id = parse_id(args.get(2))?;
-    // Redis 7.0 accepts an ID below a deleted one, so its replication stream and append-only files can have that.
+    // Skip the check against the largest deleted ID for replicated commands. Redis 7.0 accepts a smaller ID, so its
+    // replication stream and append-only files can contain one.
     let checks_deleted = !ctx.keys.is_from_primary();
     let (mut entries_added, mut max_deleted_id) = (None, Id::MIN);
     for i in (3..args.len()).step_by(2) {

@@ -200,7 +200,8 @@ fn resolve(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &Options<'_>) -> Result<
     let mut after_ids = Vec::with_capacity(options.keys.len());
     for at in options.keys.clone() {
         let id = args.get(options.id_at(at));
-        // On a repeated call only one key is accessible, but no symbolic IDs remain.
+        // When the handler is called again after blocking, only the ready key is accessible. By then `$` and `+` have
+        // been replaced, so no lookup is needed.
         let stream = if is_symbol(id) { stream(&mut ctx.keys, args.get(at))? } else { None };
         after_ids.push(after(id, stream)?);
     }
@@ -257,10 +258,10 @@ pub fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.null_array();
         return Ok(());
     };
-    let news = vec![WakeCondition::ForGroup(Arc::from(reader.group)); options.keys.len()];
+    let conditions = vec![WakeCondition::ForGroup(Arc::from(reader.group)); options.keys.len()];
     let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, TimeoutReply::NullArray);
     // Deleting the stream deletes the group, so the client would otherwise wait in vain.
-    ctx.block_for(block.with_wake_conditions(news).waking_on_delete());
+    ctx.block_for(block.with_wake_conditions(conditions).waking_on_delete());
     Ok(())
 }
 

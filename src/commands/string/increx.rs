@@ -19,7 +19,7 @@ enum Increment {
 
 struct Options<'a> {
     increment: Option<Increment>,
-    /// The bounds are parsed once the type of the increment is known.
+    /// The unparsed lower bound. Both bounds are parsed once the type of the increment is known.
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     /// SATURATE: clamp an out-of-bounds result instead of rejecting it.

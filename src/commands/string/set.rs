@@ -161,7 +161,7 @@ fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     if sets {
         store(ctx, args, 1, expiry);
-        // Otherwise the command is propagated verbatim: a condition that held here also holds on a replica.
+        // A SET that needs no rewriting is propagated verbatim: a condition that held here also holds on a replica.
         if !options.is_plain() || matches!(expiry, Expiry::AtMs(_)) {
             propagate(ctx, key, args.get(2), expiry);
         }

@@ -230,7 +230,8 @@ fn add_to_compact(
     tally: &mut Tally,
 ) -> Result<Option<Zset>, Error> {
     let mut walk = pairs.iter();
-    // Too many pairs for the compact encoding. This ignores whether some members already exist.
+    // Convert up front if there are too many pairs for the compact encoding, even though some members may already
+    // exist.
     let mut full = (pairs.scores.len() > limits.entries).then(|| Zset::from_compact(run));
     let mut spare = Vec::new();
     while full.is_none() {

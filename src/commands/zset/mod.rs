@@ -11,8 +11,8 @@
 //! - `range`: ZRANGE and its variants, ZRANGESTORE
 //! - `bounds`: parsing of range bounds
 //! - `combine`: unions, intersections, differences
-//! - `collect`: temporary member lists, and storing them as a sorted set
-//! - `walk`: ZRANDMEMBER and ZSCAN
+//! - `member_list`: temporary member lists, and storing them as a sorted set
+//! - `random_scan`: ZRANDMEMBER and ZSCAN
 
 mod add;
 mod bounds;

@@ -30,7 +30,7 @@ struct Query<'a> {
     span: Span<'a>,
     direction: Direction,
     offset: i64,
-    /// Negative: no limit.
+    /// The count of LIMIT. A negative value means no limit.
     limit: i64,
     with_scores: bool,
 }

@@ -74,7 +74,7 @@ fn select(directive: &str, list: &str, known: &[Cipher]) -> Result<Vec<Supported
             Some(("-", selector)) => chosen.retain(|cipher| !cipher.matches(selector)),
             Some(("+", selector)) => chosen.sort_by_key(|cipher| cipher.matches(selector)),
             Some(("@", "STRENGTH")) => chosen.sort_by_key(|cipher| cipher.matches("AES128")),
-            // Nothing in rustls is below level 2.
+            // Nothing in rustls is below OpenSSL's security level 2, so these levels exclude nothing.
             Some(("@", "SECLEVEL=0" | "SECLEVEL=1" | "SECLEVEL=2")) => {}
             Some(("@", _)) => return Err(format!("'{directive}' has '{rule}', which is not supported")),
             _ => {

@@ -113,7 +113,7 @@ impl Context {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client_key)));
-        // Links are few and long-lived.
+        // Links to other nodes are few and long-lived, so they need no session resumption.
         client.resumption = Resumption::disabled();
 
         Ok(Context(Arc::new(Loaded {
@@ -185,7 +185,7 @@ impl Connector {
 }
 
 fn client_connection(config: &Arc<ClientConfig>, host: &str) -> io::Result<ClientConnection> {
-    // The name is only used for SNI, and none is sent for an address.
+    // The name is only used for SNI. An invalid name is replaced with an IP address, for which no SNI is sent.
     let name = ServerName::try_from(host.to_owned()).unwrap_or_else(|_| IpAddr::from([0; 4]).into());
     ClientConnection::new(config.clone(), name).map_err(io::Error::other)
 }

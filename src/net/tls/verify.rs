@@ -46,7 +46,7 @@ impl Verifier {
         let (mut roots, mut root_keys) = (RootCertStore::empty(), Vec::new());
         for der in &trusted {
             let certificate = Certificate::parse(der).ok_or(INVALID)?;
-            // rustls checks neither condition for a root.
+            // rustls does not check that a root is a CA or that it is unexpired, so check both here.
             if certificate.is_authority() && !certificate.has_expired() {
                 roots.add(der.clone()).map_err(|error| format!("{INVALID}: {error}"))?;
                 root_keys.push(certificate.public_key.to_vec());
@@ -127,7 +127,8 @@ impl ClientCertVerifier for Verifier {
         self.client_auth == ClientAuth::Required
     }
 
-    /// Sends no hints, as in Redis. The names from a whole CA directory would make up most of a handshake.
+    /// Sends no list of acceptable CA names to clients, as in Redis. The names from a whole CA directory would make up
+    /// most of a handshake.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

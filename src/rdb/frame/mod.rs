@@ -38,11 +38,11 @@ use std::ops::RangeInclusive;
 
 use super::{Reason, take_array};
 
-/// The target size of a frame's uncompressed records: large enough for LZ4 and for few messages, small enough for one
-/// tick.
+/// The target size of a frame's uncompressed records: large enough to compress well and keep the message count low, and
+/// small enough to process in one event loop iteration.
 pub const TARGET_BYTES: usize = 128 << 10;
 
-/// A frame ends at the latest with the record that takes it past this size.
+/// The maximum size of a frame's records, excluding the last record.
 pub const MAX_BEFORE_LAST_RECORD: usize = 4 << 20;
 
 /// A bound on the opcodes, types and lengths of a record, excluding its two strings.
@@ -55,7 +55,7 @@ const HEADER_BYTES: usize = 42;
 const CHECKSUM_AT: usize = 12;
 const CHECKSUM_END: usize = 20;
 
-/// The upper half of each frame's mark, which distinguishes a frame from other bytes.
+/// The magic number in the upper 16 bits of each frame's mark field. It distinguishes a frame from other bytes.
 pub const MARK: u32 = 0xba5a_0000;
 const FLAG_LZ4: u32 = 1;
 const FLAG_END: u32 = 2;
@@ -145,7 +145,7 @@ impl FrameHeader {
         self.first_slot..=self.last_slot
     }
 
-    /// Checks that the mark and lengths are plausible. The checksum covers everything else.
+    /// Checks that the magic number, flags and lengths are plausible. The checksum covers everything else.
     fn check(&self, max_string_bytes: u64) -> Result<(), Reason> {
         if !matches!(self.mark ^ MARK, 0 | FLAG_LZ4 | FLAG_END | FLAG_LIBRARY) {
             return Err(Reason::FrameMark(self.mark));

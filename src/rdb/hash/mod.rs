@@ -70,7 +70,7 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
         Some(earliest_ms) => {
             out.extend_from_slice(&earliest_ms.to_le_bytes());
             let mut fields: Vec<compact::Field<'_>> = compact::fields(bytes).collect();
-            // Redis 7.4 relies on the order.
+            // Redis 7.4 relies on the fields being ordered by expiry.
             fields.sort_by_key(|field| field.expire_at_ms.unwrap_or(u64::MAX));
             for field in fields {
                 listpack.push(field.name);

@@ -103,7 +103,8 @@ fn string<'a>(body: &Body<'a>, at: usize, len: usize) -> Result<(Item<'a>, usize
 /// Encodes the back-length that follows an element: seven bits per byte, most significant first, with the high bit set
 /// on all bytes but the first.
 pub fn back_length(len: usize, room: &mut [u8; MAX_BACK_LENGTH_BYTES]) -> &[u8] {
-    // These are Redis's thresholds: the largest value of a size already uses the next size.
+    // These are Redis's thresholds, which are off by one: the largest value that would fit in n bytes is written in n +
+    // 1.
     let bytes = match len {
         0..128 => 1,
         128..16_383 => 2,

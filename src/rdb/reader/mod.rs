@@ -18,7 +18,7 @@ use super::string::{self, Text};
 use super::{Error, MAX_READ_VERSION, Reason, take, take_array};
 
 pub(super) const SLOT_INFO: u8 = FIRST_OPCODE;
-/// Only in Valkey's files.
+/// The opcode for a slot import in progress. It occurs only in Valkey's files.
 const SLOT_IMPORT: u8 = 0xf3;
 pub const FUNCTION: u8 = 0xf5;
 const OLD_FUNCTION: u8 = 0xf6;
@@ -268,7 +268,8 @@ impl Progress {
             State::Body { version: VALKEY_VERSION } if input.first() == Some(&SLOT_IMPORT) => {
                 parse_other(input, VALKEY_VERSION, max)
             }
-            // Only frames have parts.
+            // The `PART` marker, which continues a large value, is valid only in Basalt's frames and not in an RDB
+            // stream.
             State::Body { .. } if input.first() == Some(&PART) => take_array::<1>(input).and(Err(Reason::Type(PART))),
             State::Body { .. } if input.first().is_some_and(|&byte| Record::begins_with(byte)) => {
                 Ok(Item::Record { offset: self.offset, record: Record::read(input, max)? })

@@ -170,7 +170,7 @@ fn read_counters(kind: u8, input: &mut &[u8], log: &mut Log) -> Result<(), Reaso
     let (max_deleted_id, entries_added) = if kind == LISTPACKS {
         (Id::MIN, entries)
     } else {
-        // The first entry's ID is known from the blocks.
+        // Skip the stored ID of the first entry, which is already known from the blocks.
         read_id(input)?;
         (read_id(input)?, length::read_plain(input)?)
     };

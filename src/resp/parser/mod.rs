@@ -42,8 +42,8 @@ pub const UNAUTHENTICATED_MAX_BULK_BYTES: u64 = 16 * 1024;
 /// A bulk string of this many bytes or more is received into its own allocation.
 pub const LARGE_MIN_BYTES: usize = ATTACH_MIN_BYTES;
 
-/// The input size that spans can address. Large payloads are stored separately, so reaching it takes a quarter of a
-/// million arguments.
+/// The largest input that the 32-bit offsets in spans can address. Large payloads are stored separately, so a command
+/// needs about a quarter of a million arguments to reach it.
 const MAX_INPUT_BYTES: usize = u32::MAX as usize - 1;
 
 /// The capacity that [`Parser::reset`] retains after an unusually long command.

@@ -45,7 +45,7 @@ fn result(stack: &mut Stack, bits: i32) -> c_int {
 }
 
 fn fold(stack: &mut Stack, operation: impl Fn(i32, i32) -> i32) -> c_int {
-    // The order decides which of several bad arguments is reported.
+    // Read the other arguments last to first, because the order decides which of several bad arguments is reported.
     let others = (2..=stack.top()).rev().map(|index| operand(stack, index));
     result(stack, others.fold(operand(stack, 1), operation))
 }

@@ -14,7 +14,7 @@ pub type Nesting<'call, T> = Buffer<'call, T, 16>;
 
 pub struct Buffer<'call, T, const INLINE: usize> {
     inline: MaybeUninit<[T; INLINE]>,
-    /// The block of `anchor`, or null while `inline` is in use.
+    /// The Lua-owned memory block that `anchor` keeps alive, or null while the items are in `inline`.
     block: *mut T,
     anchor: Anchor<'call>,
     length: usize,

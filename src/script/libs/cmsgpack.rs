@@ -169,7 +169,7 @@ fn unpack(stack: &mut Stack, limit: i64, offset: Option<i64>) -> c_int {
     let input = stack.string_argument(1);
     let (offset, length) = (offset.unwrap_or(0), input.len());
     if offset < 0 || limit < 0 {
-        // Redis prints the length in place of the limit.
+        // The text prints the input length as the "limit", as Redis does.
         stack.fail(format_args!("Invalid request to unpack with offset of {} and limit of {length}.", offset as i32));
     }
     let Some(rest) = input.get(offset as usize..) else {

@@ -423,8 +423,8 @@ impl<'call> Stack<'call> {
             // SAFETY: there is space for the name and for the function or error, and the call leaves the stack
             // unchanged.
             unsafe {
-                // The parser does not anchor the name (CVE-2025-49844). Error positions skip a chunk with this name, as
-                // they do C functions.
+                // Keep the chunk name on the stack, because the parser does not protect it from the collector
+                // (CVE-2025-49844). Error positions skip a chunk with this name, as they skip C functions.
                 let (name, code) = (lua_pushstring(self.state, c"=[C]".as_ptr()), "for _ = 1, 1024 do end");
                 if luaL_loadbuffer(self.state, code.as_ptr().cast(), code.len(), name) != 0 {
                     lua_error(self.state);

@@ -1,5 +1,5 @@
-//! Replacements for functions of Lua's standard library: those that would bypass read-only tables, compute without a
-//! tick, overflow, or share state between runs. Results and error texts are those of Lua 5.1.
+//! Replacements for functions of Lua's standard library: those that would bypass read-only tables, run for long without
+//! yielding to the host, overflow, or share state between runs. Results and error texts are those of Lua 5.1.
 
 mod base;
 mod coroutine;
@@ -35,12 +35,12 @@ pub unsafe fn install(l: State) {
 
 /// Returns an argument truncated to 32 bits, as Lua's standard library reads it.
 unsafe fn check_int(l: State, index: c_int) -> c_int {
-    // SAFETY: raises for a bad argument, which the shared contract allows.
+    // SAFETY: raises an error for a bad argument, which the contract in `script/mod.rs` allows.
     unsafe { luaL_checkinteger(l, index) as c_int }
 }
 
 unsafe fn optional_int(l: State, index: c_int, default: c_int) -> c_int {
-    // SAFETY: raises for a bad argument, which the shared contract allows.
+    // SAFETY: raises an error for a bad argument, which the contract in `script/mod.rs` allows.
     unsafe { luaL_optinteger(l, index, default.into()) as c_int }
 }
 

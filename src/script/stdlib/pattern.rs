@@ -7,7 +7,7 @@ use crate::commands::c_string;
 use crate::script::context::{STEP, charge, may_recurse};
 use crate::script::lua::*;
 
-/// As in Lua.
+/// The maximum number of captures in a pattern, as in Lua.
 const MAX_CAPTURES: usize = 32;
 /// The maximum number of quantifiers and captures being tried at once. Later versions of Lua allow 200.
 const MAX_DEPTH: usize = 1000;
@@ -124,8 +124,8 @@ impl<'a> Matcher<'a> {
     unsafe fn longest(&mut self, at: usize, least: usize, class: &[u8], rest: &'a [u8], depth: usize) -> Option<usize> {
         // SAFETY: the iterators have no destructors, and `depth` grows with the recursion.
         unsafe {
-            let most = (at..).take_while(|at| self.accepts(class, *at)).count();
-            (least..most + 1).rev().find_map(|taken| self.matches(at + taken, rest, depth + 1))
+            let max_repeats = (at..).take_while(|at| self.accepts(class, *at)).count();
+            (least..max_repeats + 1).rev().find_map(|taken| self.matches(at + taken, rest, depth + 1))
         }
     }
 

@@ -98,13 +98,13 @@ unsafe extern "C-unwind" fn gsub(l: State) -> c_int {
     unsafe {
         let text = check_bytes(l, 1);
         let mut matcher = Matcher::new(l, text, check_bytes(l, 2));
-        let most = optional_int(l, 4, c_int::MAX);
+        let max_replacements = optional_int(l, 4, c_int::MAX);
         let usable = matches!(lua_type(l, REPLACEMENT), LUA_TNUMBER | LUA_TSTRING | LUA_TFUNCTION | LUA_TTABLE);
         luaL_argcheck(l, usable.into(), REPLACEMENT, c"string/function/table expected".as_ptr());
         let last = if matcher.take_anchor() { 0 } else { text.len() };
         let mut result = Buffer::new(l);
         let (mut copied, mut from, mut count) = (0, 0, 0);
-        while count < most
+        while count < max_replacements
             && let Some(found) = matcher.search(from..last + 1)
         {
             result.add(&text[copied..found.start]);

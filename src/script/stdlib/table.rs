@@ -16,12 +16,12 @@ pub const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
     (c"maxn", maxn),
 ];
 
-/// Lua's sort adds two indexes in 32 bits.
+/// The longest array that can be sorted. Lua's sort adds two indexes in 32 bits, which would overflow beyond this.
 const MAX_SORT_LEN: c_int = c_int::MAX / 2;
 
 /// Returns the length of the first argument.
 unsafe fn length(l: State) -> c_int {
-    // SAFETY: raises unless the argument is a table, which the shared contract allows.
+    // SAFETY: raises an error unless the argument is a table, which the contract in `script/mod.rs` allows.
     unsafe {
         luaL_checktype(l, 1, LUA_TTABLE);
         lua_objlen(l, 1) as c_int
@@ -99,16 +99,16 @@ unsafe extern "C-unwind" fn maxn(l: State) -> c_int {
     // SAFETY: the argument is checked to be a table, and each value is popped to leave the key for `lua_next`.
     unsafe {
         luaL_checktype(l, 1, LUA_TTABLE);
-        let mut most = 0f64;
+        let mut max_index = 0f64;
         lua_pushnil(l);
         while lua_next(l, 1) != 0 {
             lua_pop(l, 1);
             if lua_type(l, -1) == LUA_TNUMBER {
-                most = most.max(lua_tonumber(l, -1));
+                max_index = max_index.max(lua_tonumber(l, -1));
             }
             charge(l, STEP);
         }
-        lua_pushnumber(l, most);
+        lua_pushnumber(l, max_index);
     }
     1
 }

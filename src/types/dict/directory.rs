@@ -31,7 +31,7 @@ pub trait LocalDepth {
 #[derive(Debug)]
 pub struct Directory<T> {
     slots: Vec<Option<Arc<T>>>,
-    /// Number of slots that hold a child.
+    /// Number of directory slots that hold a child.
     children: u32,
     /// Number of position bits consumed by the levels above.
     used: u8,
@@ -120,7 +120,8 @@ impl<T: LocalDepth> Directory<T> {
         self.slots[owner].as_mut().and_then(Arc::get_mut)
     }
 
-    /// Reallocates the child that covers `position` if it is unshared and on a sparse page. Returns the bytes moved.
+    /// Defragments the child that covers `position`: reallocates it if no clone shares it and it is on a mostly empty
+    /// allocator page. Returns the bytes moved.
     pub fn relocate(&mut self, position: u64) -> usize {
         if self.unshared(position).is_none_or(|child| !is_sparse(child)) {
             return 0;

@@ -220,7 +220,8 @@ impl<E: Element> Dict<E> {
     fn remove_at(&mut self, position: u64, index: usize) -> E {
         let segment = self.segment_mut(position);
         let element = segment.swap_remove(index);
-        // Only the smaller of two mergeable siblings triggers the merge check.
+        // Check for a merge only if this segment has at most half of the merged limit. That always holds for the
+        // smaller of two mergeable siblings.
         let may_merge = segment.len() <= MAX_MERGED_LEN / 2;
         self.len -= 1;
         self.element_bytes -= element.heap_bytes();
@@ -230,8 +231,8 @@ impl<E: Element> Dict<E> {
         element
     }
 
-    /// Splits the segment at `position`, which must be below the maximum depth. Splits its node first if that has no
-    /// bit left.
+    /// Splits the segment at `position`, which must be below the maximum depth. Splits its node first if the node's
+    /// directory cannot double any more.
     #[cold]
     fn split(&mut self, position: u64) {
         let node = self.nodes.get_mut(position);
@@ -289,8 +290,8 @@ impl<E: Element> Dict<E> {
         if self.len > 0 {
             let old = std::mem::take(self);
             self.pending_free = old.pending_free;
-            // The table may have been refilled before everything was freed. That is rare, and costs only a few pointers
-            // per element.
+            // Append to the pending nodes, because the table may have been refilled before all earlier nodes were
+            // freed. That is rare, and costs only a few pointers per element.
             self.pending_free.extend(old.nodes.into_slots());
         }
         let left = drop_from_end(&mut self.pending_free, budget, |node, budget| {

@@ -8,7 +8,8 @@ use crate::base::memory::DefragStats;
 
 /// Number of position bits in a cursor.
 const CURSOR_BITS: u32 = (MAX_DEPTH + FINER_BITS) as u32;
-/// Maximum segment parts that a call examines per requested element, which bounds the work on empty parts.
+/// The maximum number of hash ranges that one scan call examines per requested element. It bounds the work spent on
+/// empty ranges.
 const PARTS_PER_ELEMENT: usize = 10;
 /// Maximum attempts of rejection sampling before any non-empty segment is accepted. Each attempt fails with probability
 /// 1/3.
@@ -115,7 +116,8 @@ fn below(random: u64, bound: usize) -> u64 {
     ((u128::from(random) * bound as u128) >> 64) as u64
 }
 
-/// Returns the number of extra bits that divide a segment into parts of about `wanted` elements.
+/// Returns how many further hash bits are needed to divide a segment of `len` elements into ranges of about `wanted`
+/// elements.
 fn finer_bits(len: usize, wanted: usize) -> u8 {
     (0..FINER_BITS).find(|bits| len >> bits <= wanted).unwrap_or(FINER_BITS)
 }

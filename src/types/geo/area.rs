@@ -9,10 +9,12 @@ use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MAX_STEPS, MIN_LATITUDE,
 
 /// Half the earth's circumference in the Mercator projection: the radius at which one cell covers everything.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
-/// Cells narrow towards the poles, so a search uses one step fewer beyond each of these two latitudes.
+/// Cells narrow towards the poles, so a search uses cells twice as large (one bit fewer per coordinate) beyond each of
+/// these two latitudes.
 const NARROW_LATITUDE: f64 = 66.0;
 const NARROWER_LATITUDE: f64 = 80.0;
-/// Minimum steps for excluding neighbours. With fewer steps, different neighbours can be the same cell.
+/// The minimum geohash precision, in bits per coordinate, at which neighbouring cells may be excluded from a search. At
+/// a lower precision, different neighbours can be the same cell.
 const MIN_STEPS_TO_EXCLUDE: u32 = 2;
 /// A cell and its neighbours as (east, north) offsets, in Redis's search order, which determines the order of unsorted
 /// replies.
@@ -122,7 +124,7 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
         reach *= 2.0;
         steps += 1;
     }
-    // Use two steps fewer, so that the neighbouring cells usually cover the shape.
+    // Use two bits fewer, and so larger cells, so that the neighbouring cells usually cover the shape.
     steps -= 2;
     if latitude.abs() > NARROW_LATITUDE {
         steps -= 1;

@@ -175,14 +175,14 @@ fn insert(node: &mut Arc<Node>, deadline: Deadline) -> Option<Child> {
 
 /// Inserts `item` at `at`, splitting first if `items` is full, and returns the right half of a split. An item appended
 /// at the end forms the right half alone, so that ascending expiries leave full nodes.
-fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T, most: usize) -> Option<Vec<T>> {
-    if items.len() < most {
-        reserve(items, 1, most);
+fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T, max_items: usize) -> Option<Vec<T>> {
+    if items.len() < max_items {
+        reserve(items, 1, max_items);
         items.insert(at, item);
         return None;
     }
-    let middle = if at == most { most } else { most / 2 };
-    let mut right = Vec::with_capacity(most);
+    let middle = if at == max_items { max_items } else { max_items / 2 };
+    let mut right = Vec::with_capacity(max_items);
     right.extend(items.drain(middle..));
     if at >= middle {
         right.insert(at - middle, item);
@@ -192,10 +192,10 @@ fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T, most: usize) -> Option<V
     Some(right)
 }
 
-/// Reserves room for `more` items by doubling the capacity, up to `most`.
-fn reserve<T>(items: &mut Vec<T>, more: usize, most: usize) {
+/// Reserves room for `more` items by doubling the capacity, up to `max_items`.
+fn reserve<T>(items: &mut Vec<T>, more: usize, max_items: usize) {
     if items.capacity() < items.len() + more {
-        let room = (items.len() + more).max(items.len() * 2).max(MIN_CAPACITY).min(most);
+        let room = (items.len() + more).max(items.len() * 2).max(MIN_CAPACITY).min(max_items);
         items.reserve_exact(room - items.len());
     }
 }
@@ -222,14 +222,14 @@ fn remove(node: &mut Arc<Node>, deadline: Deadline) {
 
 /// Merges an underfull child with a neighbour, if they fit.
 fn merge_around(children: &mut Vec<Child>, at: usize) {
-    let (len, most) = (children[at].node.len(), children[at].node.max_len());
-    if len > most / 4 {
+    let (len, max_items) = (children[at].node.len(), children[at].node.max_len());
+    if len > max_items / 4 {
         return;
     }
     // Leave some room, so that the next insertions do not split the merged node.
     let fits = |left: usize| {
         let pair = children.get(left..left + 2);
-        pair.is_some_and(|pair| pair[0].node.len() + pair[1].node.len() <= most * 3 / 4)
+        pair.is_some_and(|pair| pair[0].node.len() + pair[1].node.len() <= max_items * 3 / 4)
     };
     if let Some(left) = [Some(at), at.checked_sub(1)].into_iter().flatten().find(|left| fits(*left)) {
         let right = children.remove(left + 1);

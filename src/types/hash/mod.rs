@@ -6,7 +6,7 @@
 //! Field expiry follows Redis 7.4:
 //! - A field is stored until it is removed. Reads skip it from the millisecond after its expiry.
 //! - Counts and writes see expired fields: the length includes them, and setting one does not count as creating it. To
-//!   avoid that, call `expire` first.
+//!   avoid that, call [`Hash::expire_some`] or [`compact::expire`] first.
 //! - A plain HSET clears a field's expiry, while HINCRBY and similar commands keep it. See [`Ttl`].
 //!
 //! Times are Unix milliseconds, and expiries are clamped to `1..=`[`MAX_EXPIRE_AT_MS`]. Knows nothing about keys,

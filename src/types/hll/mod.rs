@@ -274,8 +274,8 @@ pub fn self_test(seed: u64) -> Result<(), String> {
             return Err("dense/sparse disagree".to_owned());
         }
         // Allow an error of at least 1, because a collision among ten elements is unlikely but legitimate.
-        let most = (standard_error * TEST_ERRORS * number as f64).ceil().max(1.0);
-        if (estimate.abs_diff(number)) as f64 > most {
+        let max_error = (standard_error * TEST_ERRORS * number as f64).ceil().max(1.0);
+        if (estimate.abs_diff(number)) as f64 > max_error {
             return Err(format!("Too big error. card:{number} abserr:{}", estimate.abs_diff(number)));
         }
         checkpoint *= 10;
@@ -287,7 +287,7 @@ pub fn self_test(seed: u64) -> Result<(), String> {
 #[derive(Clone, Copy, Debug)]
 struct RegisterUpdate {
     index: usize,
-    /// Position of the lowest set bit above the index bits, from 1 to 51.
+    /// The register's candidate value, from 1 to 51: the position of the hash's lowest set bit above the index bits.
     pattern: u8,
 }
 

@@ -24,7 +24,8 @@ const MAX_VALUE_RUN: usize = 4;
 const MAX_SPLIT: usize = 5;
 /// Number of opcodes checked for joining after a register is raised.
 const JOIN_WINDOW: usize = 5;
-/// Bytes between the marks of a [`SearchHint`]. A search re-reads at most twice this.
+/// The distance in bytes between the two positions that a [`SearchHint`] remembers. A search re-reads at most twice
+/// this.
 const MARK_DISTANCE: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,8 +186,9 @@ struct Mark {
 
 const START: Mark = Mark { at: HEADER_BYTES, first: 0 };
 
-/// Two positions shortly before the last register searched for, so that searches in ascending order can resume there.
-/// Raising a register changes opcodes only from the preceding one onwards, and no mark is after that opcode.
+/// A cache that lets searches for registers in ascending order resume instead of starting over. It holds two positions
+/// shortly before the last register searched for. They stay valid when that register is raised, because raising changes
+/// nothing before the preceding opcode, and neither position is after that opcode.
 pub struct SearchHint {
     older: Mark,
     newer: Mark,
@@ -229,18 +231,18 @@ impl SearchHint {
 }
 
 /// Raises a register, and returns whether it changed. Converts to dense if the sparse encoding cannot represent the
-/// value or would exceed `sparse_max_bytes`. `trail` must be new, or from earlier calls for lower registers of the same
+/// value or would exceed `sparse_max_bytes`. `hint` must be new, or from earlier calls for lower registers of the same
 /// value.
 pub fn raise(
     value: &mut Vec<u8>,
     hit: RegisterUpdate,
     sparse_max_bytes: usize,
-    trail: &mut SearchHint,
+    hint: &mut SearchHint,
 ) -> Result<bool, Error> {
     if hit.pattern > MAX_VALUE {
         return raise_dense(value, hit);
     }
-    let place = trail.find(value, hit.index)?;
+    let place = hint.find(value, hit.index)?;
     if place.opcode.value() >= hit.pattern {
         return Ok(false);
     }

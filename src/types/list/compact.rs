@@ -29,9 +29,9 @@ pub const EMPTY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 /// Redis would also keep it as a listpack.
 pub fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize) -> bool {
     // Encoding adds at most 5 bytes per element.
-    let most = compact.len() + text_bytes + 5 * added;
+    let max_bytes = compact.len() + text_bytes + 5 * added;
     let count = len(compact) + added;
-    if most > MAX_BYTES || count > usize::from(u16::MAX) {
+    if max_bytes > MAX_BYTES || count > usize::from(u16::MAX) {
         return false;
     }
     // A listpack is at most twice as large, and that bound usually avoids scanning the elements.

@@ -179,8 +179,9 @@ impl List {
         });
     }
 
-    /// Edits the run that contains `index`. `change` receives the run, its tally and the element's index in it. It
-    /// appends the new run to the vector and returns the new tally.
+    /// Edits the packed run that contains element `index`. `change` receives the run, its [`Tally`] (element count and
+    /// listpack overhead) and the element's index in the run. It appends the new run to the vector and returns the new
+    /// tally.
     fn change_at(&mut self, index: u64, change: impl FnOnce(&[u8], Tally, usize, &mut Vec<u8>) -> Tally) {
         with_scratch(|Scratch { raw, built, lz4, .. }| self.change_with(index, raw, built, lz4, change));
     }

@@ -96,7 +96,8 @@ impl End {
     #[cold]
     fn make_room_at_back(&mut self, bytes: usize) {
         let live = self.buffer.len() - self.start;
-        // The move is amortised, because at least as many bytes have been popped.
+        // Moving the run to the start of the buffer takes amortised constant time, because at least as many bytes have
+        // been popped as are moved.
         if self.start >= live {
             self.move_to_start(live);
         }

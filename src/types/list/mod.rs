@@ -41,9 +41,10 @@ use crate::types::scratch::{Scratch, with_scratch};
 /// the end buffer or is edited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompressDepth {
-    /// Nothing is compressed.
+    /// All nodes stay uncompressed.
     All,
-    /// At least 1, because the end buffers are never compressed.
+    /// This many nodes at each end stay uncompressed. It is at least 1, because the end buffer counts as a node and is
+    /// never compressed.
     Nodes(u32),
 }
 
@@ -74,20 +75,20 @@ pub struct List {
 }
 
 impl List {
-    pub fn new(plain_ends: CompressDepth) -> List {
+    pub fn new(uncompressed_depth: CompressDepth) -> List {
         List {
             front: End::default(),
             middle: Tree::default(),
             back: End::default(),
-            compress_depth: plain_ends,
+            compress_depth: uncompressed_depth,
             compression_backoff: CompressionBackoff::default(),
             encoding: Encoding::default(),
         }
     }
 
     /// Builds a full list from a compact one.
-    pub fn from_compact(compact: &[u8], plain_ends: CompressDepth) -> List {
-        let mut list = List::new(plain_ends);
+    pub fn from_compact(compact: &[u8], uncompressed_depth: CompressDepth) -> List {
+        let mut list = List::new(uncompressed_depth);
         packed::items(compact::run(compact)).for_each(|item| list.push_item(Side::Back, item));
         list
     }
@@ -181,8 +182,8 @@ impl List {
     }
 
     /// Sets the compression depth, which applies to nodes as they are created or edited.
-    pub fn set_compress_depth(&mut self, plain_ends: CompressDepth) {
-        self.compress_depth = plain_ends;
+    pub fn set_compress_depth(&mut self, uncompressed_depth: CompressDepth) {
+        self.compress_depth = uncompressed_depth;
     }
 
     /// Frees about `budget` elements, and returns whether more remain. After the first call, the list must not be used

@@ -32,7 +32,7 @@ impl Tally {
         Self { count: 1, excess: (entry_len(item) - item.encoded_len() as u64) as u32 }
     }
 
-    /// Returns the tally of `count` copies of `item`.
+    /// Returns the element count and listpack overhead of `count` copies of `item`.
     pub fn of_copies(item: Item<'_>, count: u32) -> Self {
         Self { count, excess: Self::of(item).excess * count }
     }
@@ -238,7 +238,8 @@ pub fn set(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) -> Tally
 /// Removes up to `max` elements encoded as `needle`, starting from `side`. Returns how many it removed.
 pub fn remove(run: &[u8], needle: &[u8], side: Side, max: usize, starts: &mut Vec<u16>, out: &mut Vec<u8>) -> usize {
     out.reserve(run.len());
-    // To remove from the back, scan forwards and keep the first matches that exceed `max`.
+    // To remove from the back, scan forwards and keep the leading matches, so that only the last `max` matches are
+    // removed.
     let mut keep = match side {
         Side::Front => 0,
         Side::Back => count_matches(run, needle, starts).saturating_sub(max),

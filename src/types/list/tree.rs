@@ -489,8 +489,8 @@ fn walk_backwards(branch: &Branch, mut skip: u64, mut end: u64, visit: Visit<'_>
 /// Frees nodes until the budget is spent. Returns whether the branch is finished.
 fn drop_subtree(branch: &mut Branch, budget: &mut u64) -> bool {
     if Arc::get_mut(&mut branch.children).is_none() {
-        // The branch was shared a moment ago. If all owners release it concurrently, `into_inner` gives it to exactly
-        // one.
+        // The branch is shared with a clone, which may release it at the same time. `into_inner` then gives it to
+        // exactly one of the owners to free.
         let shared = std::mem::replace(&mut branch.children, Arc::new(Children::Nodes(Vec::new())));
         *budget = budget.saturating_sub(1);
         match Arc::into_inner(shared) {

@@ -283,6 +283,6 @@ impl Draft {
 
 /// Returns whether adding `count` members converts a compact set to a hash table up front, whatever their values.
 pub fn needs_full(set: &[u8], count: usize, limits: &Limits) -> bool {
-    let most = if compact::is_intset(set) { limits.intset_entries } else { limits.listpack_entries };
-    count > most
+    let max_entries = if compact::is_intset(set) { limits.intset_entries } else { limits.listpack_entries };
+    count > max_entries
 }

@@ -182,9 +182,9 @@ impl Block {
         let listpack_bytes = (EMPTY_BYTES + fixed + bytes) as u32;
         let end = run.len() as u32;
         let (fields_end, last_at) = (end, end);
-        let outline =
+        let block_meta =
             BlockMeta { first, last: first, live: 0, deleted: 0, listpack_bytes, fields, fields_end, last_at };
-        Self { meta: outline, run }
+        Self { meta: block_meta, run }
     }
 
     /// Returns whether an entry with `text_bytes` of text must start a new block.
@@ -214,8 +214,8 @@ impl Block {
     }
 
     /// Reassembles a block from its metadata and its run.
-    pub(super) fn from_parts(outline: BlockMeta, run: Vec<u8>) -> Self {
-        Self { meta: outline, run }
+    pub(super) fn from_parts(block_meta: BlockMeta, run: Vec<u8>) -> Self {
+        Self { meta: block_meta, run }
     }
 
     #[inline]
@@ -235,7 +235,7 @@ impl Block {
 
     /// Releases spare capacity. Call it once no more entries will be appended.
     pub fn seal(&mut self) {
-        // Copy the run, because allocators shrink in place without releasing memory.
+        // Copy the run instead of using `shrink_to_fit`, because allocators shrink in place without releasing memory.
         if self.run.capacity() - self.run.len() > self.run.len() / 16 {
             self.run = self.run.as_slice().to_vec();
         }
@@ -297,10 +297,10 @@ impl Block {
 
     fn set_counts(&mut self, live: u32, deleted: u32) {
         let bytes = |live: u32, deleted: u32| (int_bytes(i64::from(live)) + int_bytes(i64::from(deleted))) as u32;
-        let outline = &mut self.meta;
-        outline.listpack_bytes += bytes(live, deleted);
-        outline.listpack_bytes -= bytes(outline.live, outline.deleted);
-        (outline.live, outline.deleted) = (live, deleted);
+        let block_meta = &mut self.meta;
+        block_meta.listpack_bytes += bytes(live, deleted);
+        block_meta.listpack_bytes -= bytes(block_meta.live, block_meta.deleted);
+        (block_meta.live, block_meta.deleted) = (live, deleted);
     }
 
     /// Reserves capacity, growing by only half because the stream may stay small.
@@ -325,7 +325,8 @@ impl Block {
     pub(super) fn head(&self, at: usize, before: Id) -> Option<Head> {
         let &tag = self.run.get(at)?;
         let mut cursor = at + 1;
-        // The log decodes its first live entry without knowing the previous ID, so the arithmetic must wrap.
+        // Use wrapping arithmetic: `Log` decodes its first live entry without knowing the previous ID, so `before` can
+        // be arbitrary.
         let id = match tag >> FLAG_BITS {
             IdDelta::NEXT => Id::new(before.ms, before.seq.wrapping_add(1)),
             IdDelta::SEQ => Id::new(before.ms, before.seq.wrapping_add(self.varint(&mut cursor))),
@@ -406,7 +407,7 @@ impl Block {
         self.set_counts(self.live - 1, self.deleted + 1);
     }
 
-    /// Removes the deleted entries with IDs above `id`. At least one entry must remain.
+    /// Removes the deleted entries with IDs above `id`. At least one entry must remain in the block.
     pub(super) fn drop_deleted_above(&mut self, id: Id) {
         *self = self.rebuilt(|head| head.state == State::Live || head.id <= id);
     }

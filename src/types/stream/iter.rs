@@ -96,8 +96,8 @@ impl Entries for Range<'_> {
     }
 }
 
-/// The iterator returned by [`Log::range_reversed`]. Entries can only be decoded forwards, so it scans a block once
-/// more than the block's last entry is needed.
+/// The iterator returned by [`Log::range_reversed`]. Entries can only be decoded forwards, so when it needs any entry
+/// of a block other than the last, it scans the block once and records the offsets.
 pub struct RangeReversed<'a> {
     log: &'a Log,
     /// The next block to be read.

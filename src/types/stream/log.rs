@@ -162,8 +162,8 @@ impl Log {
         places.skip_while(move |place| self.block_meta(*place).is_some_and(|block| block.first() < id))
     }
 
-    /// Returns the first block's ID, or the maximum ID if there is none. Replicas receive it in place of an approximate
-    /// MINID.
+    /// Returns the first block's ID, or the maximum ID if there is none. An approximate MINID trim is propagated to
+    /// replicas as an exact trim to this ID.
     pub fn first_block_id(&self) -> Id {
         self.front().and_then(|place| self.block_meta(place)).map_or(Id::MAX, BlockMeta::first)
     }
@@ -430,7 +430,7 @@ impl Log {
             self.length -= 1;
             trimmed += 1;
             if last {
-                // The block's remaining entries, which MINID would have kept, are all deleted already.
+                // Remove the whole block: the entries in it that MINID would have kept were all deleted earlier.
                 self.remove_block(place);
                 self.find_first(None);
                 break;

@@ -4,8 +4,8 @@
 //! - [`Group`] holds the state of a consumer group.
 //! - [`references`] determines which entries the groups still need.
 //! - [`sealed`] compresses the blocks between the first and the last few.
-//! - [`ordered`] is the map keyed by ID that logs and groups are built on.
-//! - [`sorted`] is the list that indexes groups and consumers by name.
+//! - [`id_map`] is the map keyed by ID that logs and groups are built on.
+//! - [`sorted_list`] is the list that indexes groups and consumers by name.
 //! - [`listpack`] computes element sizes in Redis's block format, which decide when a block is full. [`load`] exports
 //!   the types for reading and writing that format.
 //!

@@ -9,7 +9,7 @@ impl Stream {
         self.groups().any(|group| group.last_id < id || group.get_pending(id).is_some())
     }
 
-    /// Returns the highest ID that all groups have read.
+    /// Returns the highest ID that all consumer groups have read.
     pub fn read_by_all(&self) -> Id {
         self.groups().map(|group| group.last_id).min().unwrap_or(Id::MAX)
     }

@@ -6,8 +6,8 @@
 //!
 //! The caller supplies the comparison, because the sort keys are stored outside the items.
 //!
-//! Separate from [`ordered`](super::id_map), which stores a key with each value. An item here is a 4-byte number or a
-//! pointer, and names are not copied.
+//! Separate from [`IdMap`](super::id_map::IdMap), which stores a key with each value. An item here is a 4-byte number
+//! or a pointer, and names are not copied.
 
 use std::cmp::Ordering;
 

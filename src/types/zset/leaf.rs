@@ -22,7 +22,8 @@ use super::order::{Key, Probe, common_prefix, key, score_key};
 use crate::base::memory::is_sparse;
 use crate::base::prefetch;
 
-/// With a 40-byte header, these fill allocations of 64, 128, 256, 512, 640, 768, 896 and 1024 bytes.
+/// The possible leaf capacities in elements. With a 40-byte header, they fill allocations of 64, 128, 256, 512, 640,
+/// 768, 896 and 1024 bytes.
 const CAPACITIES: [usize; 8] = [3, 11, 27, 59, 75, 91, 107, MAX_LEN];
 /// Maximum elements per leaf. Larger leaves would gain nothing: a search ends in one leaf, and a write moves half of
 /// it.
@@ -77,7 +78,7 @@ pub struct Leaf<S: ?Sized = [Slot]> {
     slots: S,
 }
 
-/// The mapping from keys to a leaf's digests.
+/// The mapping from sort keys to the 16-bit digests in a leaf's slots: a base to subtract, and a unit to divide by.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     base_score: u64,
@@ -99,7 +100,8 @@ enum FramePosition {
 impl Frame {
     const NEW: Self = Self { base_score: 0, base_name: 0, skip: 0, shift: 0 };
 
-    /// Returns a frame that covers `first..=last` with a margin on both sides, so that it need not change soon.
+    /// Returns a key-to-digest mapping that covers `first..=last` with a margin on both sides, so that it need not
+    /// change soon.
     fn around(first: ElementRef<'_>, last: ElementRef<'_>) -> Self {
         let one_score = score_key(first.score()) == score_key(last.score());
         let skip = if one_score { common_prefix(first.name(), last.name()) } else { 0 };
@@ -342,7 +344,7 @@ impl Leaf {
         copy
     }
 
-    /// Recomputes the frame and the digests for the current elements.
+    /// Recomputes the key-to-digest mapping ([`Frame`]) and all digests for the current elements.
     fn reframe(&mut self) {
         let len = usize::from(self.len);
         if len == 0 {

@@ -163,7 +163,8 @@ impl Inner {
 
     /// Appends the children of `right`, giving the first of them `separator`.
     fn append(&mut self, mut right: Self, separator: Scored) {
-        // A first child's separator is arbitrary, but it must be correct in the middle of a node.
+        // The separator of a node's first child is arbitrary. This child moves to the middle of a node, so it needs the
+        // real one.
         right.children[0].separator = separator;
         self.keys.append(&mut right.keys);
         self.counts.append(&mut right.counts);
@@ -171,8 +172,8 @@ impl Inner {
         self.recompute_prefix();
     }
 
-    /// Merges a child with a neighbour if both are small, or removes it if it is empty. `shrunk` is whether an inner
-    /// child has lost children.
+    /// Merges a child with a neighbour if both are small, or removes it if it is empty. `shrunk` says whether the child
+    /// is an inner node that has lost children of its own.
     pub fn rebalance(&mut self, child: usize, shrunk: bool, bytes: &mut ByteCounter) {
         if self.counts[child] == 0 {
             bytes.replace(self.remove(child).node.heap_bytes(), 0);

@@ -36,7 +36,7 @@ const SPARSE_SAFE: Setting = Setting { index: 2, values: Values::Range(0, i32::M
 const ENCODE_MAX_DEPTH: Setting = Setting { index: 3, values: Values::Range(1, i32::MAX) };
 const DECODE_MAX_DEPTH: Setting = Setting { index: 4, values: Values::Range(1, i32::MAX) };
 const PRECISION: Setting = Setting { index: 5, values: Values::Range(1, 14) };
-/// Has no effect: calls share no buffer.
+/// The `encode_keep_buffer` setting. It has no effect, because calls share no buffer.
 const KEEP_BUFFER: Setting = Setting { index: 6, values: SWITCH };
 const ENCODE_INVALID_NUMBERS: Setting = Setting { index: 7, values: Values::Names(&["off", "on", "null"]) };
 const DECODE_INVALID_NUMBERS: Setting = Setting { index: 8, values: SWITCH };
@@ -108,7 +108,7 @@ fn parse_setting(stack: &Stack, argument: c_int, values: Values) -> Option<i32> 
         (_, Value::Nil) => None,
         (Values::Range(min, max), _) => match stack.integer_argument(argument) as i32 {
             value if (min..=max).contains(&value) => Some(value),
-            // Redis names the first argument whichever is at fault.
+            // Redis's error always names argument 1, whichever argument is invalid.
             _ => stack.bad_argument(1, format_args!("expected integer between {min} and {max}")),
         },
         (Values::Names(_), Value::Boolean(value)) => Some(value.into()),
