@@ -18,7 +18,7 @@ use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
 use crate::control;
-use crate::control::Replication;
+use crate::control::ControlExecutor;
 use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
 use crate::control::persistence::{self as data, StartupFiles};
 use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
@@ -156,7 +156,8 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
                     let make = |io: &mut ShardIo| Watcher::new(io, machine, store, config, signals);
                     return seat.serve(make, sentinel::driver::start);
                 }
-                let make = |io: &mut ShardIo| Replication::new(io, signals, shared, config, commands, found, cluster);
+                let make =
+                    |io: &mut ShardIo| ControlExecutor::new(io, signals, shared, config, commands, found, cluster);
                 return seat.serve(make, control::start);
             }
             let listeners = with_locked(&listeners, |listeners| std::mem::take(&mut listeners[id]));

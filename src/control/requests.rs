@@ -1,18 +1,18 @@
 //! Dispatches the `Control` requests that shards send to the control executor.
 
-use super::Replication;
+use super::ControlExecutor;
+use super::persistence::Failure;
 use super::replication::primary::io::Waiting;
 use super::replication::replica::late_reads::DelayedRequester;
+use super::replication::replica::link::Event as LinkEvent;
 use crate::commands::Error;
 use crate::runtime;
 use crate::shard::control::{Control, Durability};
 use crate::shard::orders::Order;
+use crate::shard::rebalance::slot_moves::Obstacle;
 use crate::shard::{Message, ShardIo};
 
-/// A continuation that the control executor runs when an asynchronous step completes.
-pub type Continuation = Box<dyn FnOnce(&mut Replication, &mut ShardIo)>;
-
-impl Replication {
+impl ControlExecutor {
     pub(super) fn on_control(&mut self, io: &mut ShardIo, control: Control) {
         match control {
             Control::Cluster(control) => self.on_cluster_control(io, control),
@@ -27,16 +27,25 @@ impl Replication {
                 answer.send(io, ());
             }
             Control::Kill { clients, answer } => {
-                let killed = self.kill(io, &clients);
-                answer.send(io, killed);
+                let replicas = self.primary.kill(&clients);
+                self.run_primary_actions(io);
+                let kills_upstream = self.replica.is_among(&clients);
+                if kills_upstream {
+                    // The link reconnects.
+                    self.drive_link(io, LinkEvent::Ended(Some("killed by a client")));
+                }
+                answer.send(io, replicas + usize::from(kills_upstream));
             }
             Control::ShutDown { how, answer } => self.shut_down(io, how, Some(answer)),
             Control::Save { order, answer } => self.on_save(io, order, answer),
             Control::SaveNow { reloads, answer } => self.save_now(io, reloads, answer),
             Control::FlushedAll { changes, answer } => self.save_after_flushall(io, changes, answer),
-            Control::SyncLog { number, answer } => self.sync_log(io, number, answer),
+            Control::SyncLog { number, answer } => {
+                self.files.await_sync(number, answer);
+                self.pump_aof(io);
+            }
             Control::MayLog { dir, answer } => {
-                let result = self.prepare_log(&dir);
+                let result = self.files.prepare_log(&self.env.config, &dir);
                 answer.send(io, result);
             }
             Control::AbortShutdown(answer) => {
@@ -54,21 +63,19 @@ impl Replication {
                 self.wait_for(io, Some(0), Durability::Memory, target, 0, Waiting::Count(answer));
             }
             Control::FailOver { request, answer } => {
-                let result = match request {
-                    Some(request) => self.fail_over(io, request),
-                    None => self.abort_failover(io),
-                };
+                let result = self.primary.fail_over(request);
+                self.run_primary_actions(io);
                 answer.send(io, result);
             }
             Control::BeginRoleChange { target, answer } => {
-                if self.cluster.is_none() && self.target() == target.as_ref() {
-                    self.obey_choice_of_primary();
+                if self.cluster.is_none() && self.roles.target(&self.replica) == target.as_ref() {
+                    self.replica.obey_choice_of_primary();
                 }
                 self.begin_change(io, target, answer);
             }
             Control::TakeRole { target, number, answer } => {
                 if self.cluster.as_ref().is_none_or(|cluster| cluster.machine.has_chosen_primary()) {
-                    self.obey_choice_of_primary();
+                    self.replica.obey_choice_of_primary();
                 }
                 self.change_role(io, target, number);
                 answer.send(io, ());
@@ -79,34 +86,66 @@ impl Replication {
             }
             Control::RoleChanged => match &mut self.cluster {
                 Some(cluster) => cluster.role_changed(),
-                None => self.end_hold(io),
+                None => self.primary.end_hold(io, &mut self.barriers),
             },
-            Control::BarrierPassed { number } => self.barrier_passed(io, number),
-            Control::PauseStream(answer) => answer.send(io, self.pause_for_slot_move()),
+            Control::BarrierPassed { number } => {
+                if let Some(after) = self.barriers.finish() {
+                    after(self, io, number);
+                }
+                self.barriers.start_next(io);
+            }
+            Control::PauseStream(answer) => {
+                let is_loading = self.files.is_restoring() || self.migrations.is_importing();
+                answer.send(io, if is_loading { Some(Obstacle::Loading) } else { self.replica.pause_for_slot_move() });
+            }
             Control::SlotsMoved { slots, answer } => {
-                self.set_slot_map(&slots);
+                self.replica.set_slot_map(&slots);
                 if let Some(cluster) = &mut self.cluster {
-                    cluster.announce_shard_endpoints(&self.config, &slots);
+                    cluster.announce_shard_endpoints(&self.env.config, &slots);
                 }
                 answer.send(io, ());
             }
             Control::AddShards { links, slots, cpus, answer } => {
                 io.add_links(links);
-                self.set_slot_map(&slots);
+                self.replica.set_slot_map(&slots);
                 cpus.inspect(|cpus| runtime::bind_to(cpus));
                 answer.send(io, ());
             }
-            Control::ResumeStream(answer) => self.resume_stream(io, answer),
-            Control::LateReads { shard } => self.on_late_reads(io, DelayedRequester::Reads(shard)),
-            Control::Applied => self.on_applied_alone(io),
-            Control::ApplyFailed { command, error } => self.on_applied_error(&command, &error),
-            Control::SnapshotFailed { id, error } => self.on_snapshot_failed(io, id, error),
-            Control::SentinelsFound(are_there) => self.on_watchers_found(are_there),
-            Control::KeysCounted { id, keys, expired } => self.on_keys_counted(io, id, keys, expired),
-            Control::ParcelLoaded { id, bytes, result } => {
-                if !self.on_restored(io, id, bytes, &result) {
-                    self.on_parcel_loaded(io, id, bytes, result);
+            Control::ResumeStream(answer) => {
+                self.replica.resume_after_slot_move();
+                self.catch_up(io);
+                self.late_reads.delay(io, DelayedRequester::SlotMove(answer));
+            }
+            Control::LateReads { shard } => self.late_reads.delay(io, DelayedRequester::Reads(shard)),
+            Control::Applied => {
+                self.replica.applier.applied_alone();
+                self.on_applied(io);
+            }
+            Control::ApplyFailed { command, error } => {
+                self.files.on_replay_error(&self.env.config, "a script or a command over several shards", &error);
+                self.replica.applier.failed(&error, &command);
+            }
+            Control::SnapshotFailed { id, error } if self.files.is_saving_snapshot(id) => {
+                self.finish_save(io, Err(Failure::Broken(error)))
+            }
+            Control::SnapshotFailed { id, error } => {
+                if let Some(over) = self.primary.abort_snapshot(io, id, Some(error)) {
+                    self.drive_primary(io, over);
                 }
+            }
+            Control::SentinelsFound(are_there) => self.replica.on_watchers_found(are_there),
+            Control::KeysCounted { id, keys, expired } => {
+                if self.replica.on_keys_counted(id, keys, expired) {
+                    self.sync_decide(io);
+                }
+            }
+            Control::ParcelLoaded { id, bytes, result } if self.files.is_restore(id) => {
+                self.files.on_parcel_loaded(bytes, &result);
+                self.continue_restore(io);
+            }
+            Control::ParcelLoaded { id, bytes, result } => {
+                let step = self.replica.on_parcel_loaded(io, &mut self.barriers, id, bytes, result);
+                self.end_sync_if_failed(io, step);
             }
         }
     }

@@ -5,9 +5,13 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use super::Replication;
+use super::cluster::ClusterSide;
 use super::persistence::Failure;
 use super::replication::primary::io::Waiting;
+use super::{ControlExecutor, order_all};
+use crate::config::Config;
+use crate::journal::stream::Stream;
+use crate::observe::daemon::Signal;
 use crate::observe::replication::{ReplicaState, ReplicaStatus, Status};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::control::{Durability, Shutdown, WaitFor};
@@ -15,13 +19,21 @@ use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Hold, Message, ShardIo};
 
+/// The shutdown in progress, if any.
+#[derive(Default)]
+pub struct ShutdownState {
+    pending: Option<PendingShutdown>,
+    /// The number of shutdowns started so far.
+    count: u64,
+}
+
 /// A shutdown that is waiting for replicas or for files.
-pub struct PendingShutdown {
+struct PendingShutdown {
     /// Distinguishes this shutdown from an earlier, aborted one.
     number: u64,
     how: Shutdown,
     /// The next completed snapshot is the final one.
-    pub(super) saves: bool,
+    saves: bool,
     wait: Option<u64>,
     /// Set once writers are stopped: all their batches are below this number.
     stopped_at: Option<u64>,
@@ -33,86 +45,32 @@ pub struct PendingShutdown {
     answers: Vec<Answer<bool>>,
 }
 
-impl Replication {
-    /// Shuts down once the replicas have caught up or `shutdown-timeout` has passed, and the files are written.
-    /// `answer` is sent only if the shutdown is aborted.
-    pub fn shut_down(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
-        if how.saves == Some(false) && self.shared.busy_scripts.load(Ordering::Relaxed) > 0 {
-            return self.shut_down_during_script(io, how, answer);
-        }
-        if let Some(ending) = &mut self.shutdown {
-            // A shutdown is in progress, so this request joins it.
-            ending.answers.extend(answer);
-            let before = ending.how;
-            ending.how = Shutdown {
-                saves: how.saves.or(before.saves),
-                now: how.now || before.now,
-                force: how.force || before.force,
-                ..before
-            };
-            if let Some(wait) = ending.wait
-                && how.now
-                && self.is_waiting(wait)
-            {
-                self.cancel_wait(io, wait);
-                self.write_final_files(io);
-            } else if how.now {
-                self.after_hand_over(io);
-            }
-            return;
-        }
-        let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave());
-        self.register_shutdown(Shutdown { fails_over, ..how }, answer);
-        if !fails_over {
-            self.stop_writers(io);
+impl ShutdownState {
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Whether the next completed snapshot is the final one.
+    pub fn awaits_final_snapshot(&self) -> bool {
+        self.pending.as_ref().is_some_and(|ending| ending.saves)
+    }
+
+    fn set_awaits_final_snapshot(&mut self, saves: bool) {
+        if let Some(ending) = &mut self.pending {
+            ending.saves = saves;
         }
     }
 
-    /// Continues a shutdown that was waiting for the node's slots to be handed over, if any.
-    pub(super) fn after_hand_over(&mut self, io: &mut ShardIo) {
-        if self.shutdown.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over)) {
-            self.stop_writers(io);
-        }
+    /// Ends the wait for the node's slots to be handed over. Returns whether a shutdown was waiting for that.
+    pub fn end_hand_over(&mut self) -> bool {
+        self.pending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over))
     }
 
-    fn stop_writers(&mut self, io: &mut ShardIo) {
-        let status = self.status();
-        let timeout = Duration::from_secs(self.config.shutdown_timeout.into());
-        let Some(ending) = &mut self.shutdown else { return };
-        ending.deadline = Instant::now() + timeout;
-        let (how, ending) = (ending.how, ending.number);
-        let waits = !how.now && online(&status).next().is_some() && !timeout.is_zero() && status.link.is_none();
-        if !waits && !self.saves_at_shutdown(how) {
-            return self.end_process(io);
-        }
-        // Lag can be judged only after the barrier: acknowledged writes may still be in flight, and clients write until
-        // then.
-        let after = move |replication: &mut Replication, io: &mut ShardIo, number| {
-            let is_wanted = |of: &&mut PendingShutdown| of.number == ending;
-            let Some(ending) = replication.shutdown.as_mut().filter(is_wanted) else {
-                return; // aborted meanwhile
-            };
-            ending.stopped_at = Some(number);
-            if !waits || ending.how.now {
-                return replication.write_final_files(io);
-            }
-            let written = WaitFor::Number(number);
-            let timeout_ms = timeout.as_millis() as u64;
-            let wait = replication.wait_for(io, None, Durability::Memory, written, timeout_ms, Waiting::Shutdown);
-            if replication.is_waiting(wait) {
-                info!("Waiting for replicas before shutting down.");
-            }
-            if let Some(ending) = &mut replication.shutdown {
-                ending.wait = Some(wait);
-            }
-        };
-        self.barrier(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: true }, Box::new(after));
-    }
-
-    fn register_shutdown(&mut self, how: Shutdown, answer: Option<Answer<bool>>) -> &mut PendingShutdown {
-        let ending = self.shutdown.get_or_insert_with(|| {
-            self.shutdown_count += 1;
-            let (number, deadline) = (self.shutdown_count, Instant::now());
+    /// Starts a shutdown unless one is pending, and adds `answer` to it.
+    fn register(&mut self, how: Shutdown, answer: Option<Answer<bool>>) -> &mut PendingShutdown {
+        let ending = self.pending.get_or_insert_with(|| {
+            self.count += 1;
+            let (number, deadline) = (self.count, Instant::now());
             PendingShutdown {
                 number,
                 how,
@@ -128,27 +86,111 @@ impl Replication {
         ending
     }
 
+    /// Whether the stream has every write made before writers were stopped. The barrier's confirmation can overtake
+    /// another shard's last batch.
+    pub fn has_last_writes(&self, stream: &Stream) -> bool {
+        let stopped_at = self.pending.as_ref().and_then(|ending| ending.stopped_at);
+        stopped_at.is_some_and(|number| stream.next_number() >= number)
+    }
+
+    /// Returns how much longer a shutdown may wait for replicas.
+    pub fn time_left(&self) -> Option<Duration> {
+        self.pending.as_ref().map(|ending| ending.deadline.saturating_duration_since(Instant::now()))
+    }
+}
+
+impl ControlExecutor {
+    pub(super) fn handle_signals(&mut self, io: &mut ShardIo) {
+        while let Some(signal) = self.signals.next() {
+            warn!("Received {} scheduling shutdown...", signal.name());
+            if signal == Signal::Interrupt && self.shutdown.is_pending() {
+                warn!("You insist... exiting now.");
+                self.end_process(io);
+            }
+            let how = shutdown_for(signal, &self.env.config, self.cluster.as_deref());
+            self.shut_down(io, how, None);
+        }
+    }
+
+    /// Shuts down once the replicas have caught up or `shutdown-timeout` has passed, and the files are written.
+    /// `answer` is sent only if the shutdown is aborted.
+    pub fn shut_down(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
+        if how.saves == Some(false) && self.env.shared.busy_scripts.load(Ordering::Relaxed) > 0 {
+            return self.shut_down_during_script(io, how, answer);
+        }
+        if let Some(ending) = &mut self.shutdown.pending {
+            // A shutdown is in progress, so this request joins it.
+            ending.answers.extend(answer);
+            ending.how = joined(ending.how, how);
+            if let Some(wait) = ending.wait
+                && how.now
+                && self.primary.is_waiting(wait)
+            {
+                self.cancel_wait(io, wait);
+                self.write_final_files(io);
+            } else if how.now && self.shutdown.end_hand_over() {
+                self.stop_writers(io);
+            }
+            return;
+        }
+        let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave());
+        self.shutdown.register(Shutdown { fails_over, ..how }, answer);
+        if !fails_over {
+            self.stop_writers(io);
+        }
+    }
+
+    /// Pauses writers, then waits for the replicas. Exits at once if there is nothing to wait for or to write.
+    pub(super) fn stop_writers(&mut self, io: &mut ShardIo) {
+        let status = self.status();
+        let timeout = Duration::from_secs(self.env.config.shutdown_timeout.into());
+        let Some(ending) = &mut self.shutdown.pending else { return };
+        ending.deadline = Instant::now() + timeout;
+        let (how, ending) = (ending.how, ending.number);
+        let waits = !how.now && online(&status).next().is_some() && !timeout.is_zero() && status.link.is_none();
+        if !waits && !saves_snapshot(how, &self.env.config) && !self.files.has_aof() {
+            return self.end_process(io);
+        }
+        // Lag can be judged only after the barrier: acknowledged writes may still be in flight, and clients write until
+        // then.
+        let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
+            let is_wanted = |of: &&mut PendingShutdown| of.number == ending;
+            let Some(ending) = executor.shutdown.pending.as_mut().filter(is_wanted) else {
+                return; // aborted meanwhile
+            };
+            ending.stopped_at = Some(number);
+            if !waits || ending.how.now {
+                return executor.write_final_files(io);
+            }
+            let written = WaitFor::Number(number);
+            let timeout_ms = timeout.as_millis() as u64;
+            let wait = executor.wait_for(io, None, Durability::Memory, written, timeout_ms, Waiting::Shutdown);
+            if executor.primary.is_waiting(wait) {
+                info!("Waiting for replicas before shutting down.");
+            }
+            if let Some(ending) = &mut executor.shutdown.pending {
+                ending.wait = Some(wait);
+            }
+        };
+        self.barriers.request(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: true }, Box::new(after));
+    }
+
     /// Handles SHUTDOWN NOSAVE during a busy script. No barrier can pass, so it waits only for the logged writes to be
     /// synced.
     fn shut_down_during_script(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
-        if !self.has_complete_aof() || self.target().is_some() {
+        if !self.files.has_complete_aof() || self.roles.is_replica(&self.replica) {
             return self.end_process(io);
         }
-        self.order_all(io, || Order::HoldWritesForShutdown);
-        let written = self.shared.sequencer.next();
-        self.register_shutdown(how, answer).stopped_at = Some(written);
+        order_all(io, || Order::HoldWritesForShutdown);
+        let written = self.env.shared.sequencer.next();
+        self.shutdown.register(how, answer).stopped_at = Some(written);
         self.flush_at_shutdown(io);
     }
 
-    /// Whether anything is to be written to disk before the process ends.
-    fn saves_at_shutdown(&self, how: Shutdown) -> bool {
-        how.saves.unwrap_or(!self.config.save.0.is_empty()) || self.has_aof()
-    }
-
     /// Writes the files, once writers are stopped and the wait for replicas is over.
-    fn write_final_files(&mut self, io: &mut ShardIo) {
-        let is_replica = self.target().is_some();
-        let Some(ending) = &mut self.shutdown else { return };
+    pub(super) fn write_final_files(&mut self, io: &mut ShardIo) {
+        let is_replica = self.roles.is_replica(&self.replica);
+        let Some(ending) = &mut self.shutdown.pending else { return };
         let how = ending.how;
         if is_replica {
             ending.holds_stream = true;
@@ -158,7 +200,7 @@ impl Replication {
         let now_ms = self.primary.now_ms();
         self.primary.machine.begin_shutdown(now_ms);
         self.run_primary_actions(io);
-        if how.saves.unwrap_or(!self.config.save.0.is_empty()) {
+        if saves_snapshot(how, &self.env.config) {
             info!("Saving the final RDB snapshot before exiting.");
             self.save_at_shutdown(io);
             self.start_scheduled_save(io);
@@ -167,16 +209,28 @@ impl Replication {
         }
     }
 
-    /// Whether the stream has every write made before writers were stopped. The barrier's confirmation can overtake
-    /// another shard's last batch.
-    pub(super) fn has_last_writes(&self) -> bool {
-        let stopped_at = self.shutdown.as_ref().and_then(|ending| ending.stopped_at);
-        stopped_at.is_some_and(|number| self.primary.machine.stream().next_number() >= number)
+    /// Schedules the final snapshot, which the next [`Self::start_scheduled_save`] starts.
+    fn save_at_shutdown(&mut self, io: &mut ShardIo) {
+        if self.files.lacks_data(&self.replica) {
+            return self.flush_at_shutdown(io); // there is nothing new
+        }
+        self.cancel_save(io, "the node is shutting down and will save again");
+        self.shutdown.set_awaits_final_snapshot(true);
+        self.files.schedule_save();
+    }
+
+    /// Exits once the append-only file has all writes. A failing disk does not delay the exit, which would otherwise
+    /// never happen.
+    fn flush_at_shutdown(&mut self, io: &mut ShardIo) {
+        if self.files.begin_exit_wait() {
+            self.start_scheduled_save(io);
+        }
+        self.pump_aof(io);
     }
 
     /// Continues the shutdown after its final snapshot has ended. Only a failure aborts the shutdown.
     pub(super) fn on_final_snapshot(&mut self, io: &mut ShardIo, result: &Result<(), Failure>) {
-        let Some(ending) = &mut self.shutdown else { return };
+        let Some(ending) = &mut self.shutdown.pending else { return };
         ending.saves = false;
         match result {
             Err(Failure::Cancelled(_)) => self.save_at_shutdown(io),
@@ -187,8 +241,8 @@ impl Replication {
 
     /// Handles a failure to write the append-only file's first base. Does nothing unless the exit is waiting for it.
     pub(super) fn on_final_base_failed(&mut self, io: &mut ShardIo) {
-        if self.cancel_exit_wait() {
-            let is_forced = self.shutdown.as_ref().is_none_or(|ending| ending.how.force);
+        if self.files.cancel_exit_wait() {
+            let is_forced = self.shutdown.pending.as_ref().is_none_or(|ending| ending.how.force);
             if is_forced { self.end_process(io) } else { self.refuse_shutdown(io) }
         }
     }
@@ -198,31 +252,12 @@ impl Replication {
         self.abort_shutdown(io);
     }
 
-    pub(super) fn on_shutdown_wait_ended(&mut self, io: &mut ShardIo, acknowledged: Option<usize>) {
-        let status = self.status();
-        let (in_sync, replicas) = (acknowledged.unwrap_or(0), online(&status).count());
-        for replica in online(&status).filter(|replica| in_sync < replicas && replica.offset != status.offset) {
-            warn!(
-                "Lagging replica {}:{} reported offset {} behind master, lag={}, state={}.",
-                replica.ip,
-                replica.port,
-                status.offset.saturating_sub(replica.offset),
-                replica.lag_s,
-                replica.state.name()
-            );
-        }
-        info!("{in_sync} of {replicas} replicas are in sync when shutting down.");
-        self.write_final_files(io);
-    }
-
-    /// Returns how much longer a shutdown may wait for replicas.
-    pub(super) fn shutdown_in(&self) -> Option<Duration> {
-        self.shutdown.as_ref().map(|ending| ending.deadline.saturating_duration_since(Instant::now()))
-    }
-
     /// Exits without any further waiting.
     pub(super) fn end_process(&mut self, io: &mut ShardIo) {
-        self.remove_unfinished(io);
+        self.files.unschedule_saves();
+        self.shutdown.set_awaits_final_snapshot(false);
+        self.cancel_save(io, "the node is shutting down");
+        self.files.await_writer_threads();
         // Close listeners before clients see the exit: a successor may need the cluster bus port at once.
         io.retain_listeners(|_, _| false);
         io.post(0, Message::order(Order::ShutDown));
@@ -230,8 +265,10 @@ impl Replication {
 
     /// SHUTDOWN ABORT. Returns whether there was a shutdown to abort.
     pub fn abort_shutdown(&mut self, io: &mut ShardIo) -> bool {
-        let Some(PendingShutdown { wait, answers, holds_stream, .. }) = self.shutdown.take() else { return false };
-        self.cancel_exit_wait();
+        let Some(PendingShutdown { wait, answers, holds_stream, .. }) = self.shutdown.pending.take() else {
+            return false;
+        };
+        self.files.cancel_exit_wait();
         if let Some(wait) = wait {
             self.cancel_wait(io, wait);
         }
@@ -239,19 +276,100 @@ impl Replication {
             self.release_stream(io);
         }
         self.primary.machine.cancel_shutdown();
-        self.resume_sync(io);
+        if self.replica.has_postponed_sync() {
+            self.sync_load(io);
+        }
         if let Some(cluster) = &mut self.cluster {
             cluster.stay();
         }
-        // Use a barrier, because the barrier that pauses writers may still be queued.
-        self.barrier(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: false }, Box::new(|_, _, _| ()));
+        self.barriers.resume_writes(io, Hold::Shutdown);
         answers.into_iter().for_each(|answer| answer.send(io, false));
         warn!("Shutdown manually aborted.");
         true
     }
 }
 
+/// Returns the shutdown that the configuration prescribes for `signal`.
+fn shutdown_for(signal: Signal, config: &Config, cluster: Option<&ClusterSide>) -> Shutdown {
+    let words = match signal {
+        Signal::Interrupt => &config.shutdown_on_sigint,
+        Signal::Terminate => &config.shutdown_on_sigterm,
+    };
+    let saves = words.has("save").then_some(true).or(words.has("nosave").then_some(false));
+    let now = words.has("now");
+    let by_default = signal == Signal::Terminate && config.cluster_failover_on_sigterm && !now;
+    let is_safe = || cluster.is_none_or(|cluster| cluster.machine.has_durable_successor());
+    Shutdown { saves, now, force: words.has("force"), fails_over: words.has("failover") || (by_default && is_safe()) }
+}
+
+/// Returns the options of a shutdown in progress after a `later` request has joined it.
+fn joined(before: Shutdown, later: Shutdown) -> Shutdown {
+    Shutdown {
+        saves: later.saves.or(before.saves),
+        now: later.now || before.now,
+        force: later.force || before.force,
+        ..before
+    }
+}
+
+/// Whether the shutdown writes a final snapshot.
+fn saves_snapshot(how: Shutdown, config: &Config) -> bool {
+    how.saves.unwrap_or(!config.save.0.is_empty())
+}
+
+/// Logs how far the replicas have caught up when the wait for them ends.
+pub(super) fn log_replica_lag(status: &Status, acknowledged: Option<usize>) {
+    let (in_sync, replicas) = (acknowledged.unwrap_or(0), online(status).count());
+    for replica in online(status).filter(|replica| in_sync < replicas && replica.offset != status.offset) {
+        warn!(
+            "Lagging replica {}:{} reported offset {} behind master, lag={}, state={}.",
+            replica.ip,
+            replica.port,
+            status.offset.saturating_sub(replica.offset),
+            replica.lag_s,
+            replica.state.name()
+        );
+    }
+    info!("{in_sync} of {replicas} replicas are in sync when shutting down.");
+}
+
 /// Returns the replicas that a shutdown waits for.
 fn online(status: &Status) -> impl Iterator<Item = &ReplicaStatus> {
     status.replicas.iter().filter(|replica| replica.state == ReplicaState::Online)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLAIN: Shutdown = Shutdown { saves: None, now: false, force: false, fails_over: false };
+
+    #[test]
+    fn a_later_request_hurries_a_shutdown_but_starts_no_failover() {
+        let first = Shutdown { saves: Some(true), force: true, ..PLAIN };
+        let both = joined(first, Shutdown { now: true, fails_over: true, ..PLAIN });
+        assert_eq!((both.saves, both.now, both.force, both.fails_over), (Some(true), true, true, false));
+        assert_eq!(joined(first, Shutdown { saves: Some(false), ..PLAIN }).saves, Some(false));
+    }
+
+    #[test]
+    fn a_hand_over_continues_a_shutdown_once() {
+        let mut state = ShutdownState::default();
+        assert!(!state.end_hand_over());
+        state.register(Shutdown { fails_over: true, ..PLAIN }, None);
+        assert!(state.end_hand_over());
+        assert!(!state.end_hand_over() && state.is_pending());
+    }
+
+    #[test]
+    fn a_shutdown_inherits_nothing_from_an_aborted_one() {
+        let mut state = ShutdownState::default();
+        let first = state.register(PLAIN, None).number;
+        state.set_awaits_final_snapshot(true);
+        assert_eq!(state.register(PLAIN, None).number, first);
+        assert!(state.awaits_final_snapshot());
+        state.pending = None;
+        assert_ne!(state.register(PLAIN, None).number, first);
+        assert!(!state.awaits_final_snapshot());
+    }
 }

@@ -121,7 +121,7 @@ impl Bus {
     }
 
     /// Closes links that have exceeded the send buffer limit or the handshake timeout.
-    pub fn tend(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
+    pub fn on_timer(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
         self.links.check_timeouts(io, Instant::now());
         let is_stalled = |link| self.handshakes.get(&link).is_some_and(|since| since.elapsed() > HANDSHAKE_TIMEOUT);
         let over: Vec<_> = self.links().filter(|link| self.overflows(*link) || is_stalled(*link)).collect();

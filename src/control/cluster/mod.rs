@@ -19,7 +19,10 @@ use std::time::{Duration, Instant};
 
 use tracing::error;
 
-use super::Replication;
+use super::barriers::Barriers;
+use super::replication::primary::io::PrimarySide;
+use super::replication::replica::io::ReplicaSide;
+use super::{ControlExecutor, order_all};
 use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::cluster::{Action, Cluster, Event, ReplicationState, Request};
@@ -33,7 +36,7 @@ use crate::shard::cluster::BusDeliveries;
 use crate::shard::control::{ClusterCommand, ClusterControl};
 use crate::shard::mesh::tasks::{Answer, build_reply};
 use crate::shard::orders::Order;
-use crate::shard::{Hold, Message, ShardIo};
+use crate::shard::{Hold, Message, ShardIo, Shared};
 use crate::slots::{CoreEndpoint, SlotMap, SlotSet, Topology};
 use bus::Bus;
 pub use bus::MAX_LINKS as MAX_BUS_LINKS;
@@ -169,7 +172,7 @@ impl ClusterSide {
     pub(super) fn announce_shard_endpoints(&mut self, config: &Config, slots: &SlotMap) {
         if config.core_endpoints {
             let endpoint =
-                |core| Some(CoreEndpoint { port: config.core_port(core as u32)?, slots: slots.range_of(core) });
+                |shard| Some(CoreEndpoint { port: config.core_port(shard as u32)?, slots: slots.range_of(shard) });
             self.send_event(Event::Cores((0..slots.shard_count()).filter_map(endpoint).collect()));
         }
     }
@@ -187,8 +190,8 @@ impl ClusterSide {
         self.is_changing_role = false;
     }
 
-    pub(super) fn tend(&mut self, io: &mut ShardIo) {
-        self.bus.tend(io).into_iter().for_each(|event| self.send_event(event));
+    pub(super) fn on_timer(&mut self, io: &mut ShardIo) {
+        self.bus.on_timer(io).into_iter().for_each(|event| self.send_event(event));
     }
 
     pub(super) fn describe(&self, status: &mut Status) {
@@ -197,11 +200,11 @@ impl ClusterSide {
     }
 
     fn on_used_slots(&mut self, io: &mut ShardIo, slots: &SlotSet) {
-        if let Some((cores, used)) = &mut self.loading {
-            *cores -= 1;
+        if let Some((shards, used)) = &mut self.loading {
+            *shards -= 1;
             used.extend(slots.iter());
         }
-        if let Some((_, used)) = self.loading.take_if(|(cores, _)| *cores == 0) {
+        if let Some((_, used)) = self.loading.take_if(|(shards, _)| *shards == 0) {
             self.send_event(Event::Loaded(&used));
             self.file.watch(io, SAVED);
             self.bus.listen(io);
@@ -302,6 +305,75 @@ impl ClusterSide {
         };
         self.held.extract_if(.., is_due).collect()
     }
+
+    /// Reports the current replication state to the state machine, if it has changed.
+    fn report_replication(&mut self, shared: &Shared, primary: &PrimarySide, replica: &ReplicaSide, is_loading: bool) {
+        let progress = replica.progress().filter(|_| !self.is_changing_role);
+        let is_primary_empty = replica.sync_refusal() == Some(SyncRefusal::EmptyPrimary);
+        let offset = match self.primary {
+            None => primary.machine.stream().offset(),
+            // This also applies after a start from files, when the link has never been up.
+            Some(_) if is_primary_empty => replica.applier.applied(),
+            Some(_) => progress.map_or(0, |(applied, _)| applied),
+        };
+        let primary_heard_ms = progress.map(|(_, silent_ms)| self.now_ms().saturating_sub(silent_ms));
+        let is_link_down = !replica.is_streaming();
+        let synced_offset = primary.machine.on_disk();
+        let state =
+            ReplicationState { offset, primary_heard_ms, synced_offset, is_loading, is_link_down, is_primary_empty };
+        if state != mem::replace(&mut self.replication, state) {
+            self.send_event(Event::Replication(state));
+        }
+        let has_busy_script = shared.busy_scripts.load(Ordering::Relaxed) > 0;
+        if has_busy_script != mem::replace(&mut self.has_busy_script, has_busy_script) {
+            self.send_event(Event::BusyScript(has_busy_script));
+        }
+    }
+
+    /// Handles the cluster's socket events, and returns all others.
+    pub(super) fn on_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<SocketEvent<'a>> {
+        if let SocketEvent::Readable { token: SAVED } = event {
+            self.on_saved();
+        } else if !self.bus.owns(&event) {
+            return Some(event);
+        } else if let Some(event) = self.bus.on_event(io, event) {
+            self.send_event(event);
+        }
+        None
+    }
+
+    /// Saves `nodes.conf`, updates the shards and releases replies. Returns the actions that are due.
+    ///
+    /// The node's stream is at `offset`, and has all batches below `next_number`.
+    fn settle(&mut self, io: &mut ShardIo, next_number: u64, offset: u64) -> Vec<Action> {
+        // The barrier's notification can overtake another shard's last batch.
+        if self.paused_at.take_if(|number| *number <= next_number).is_some() {
+            self.send_event(Event::WritesPaused { offset });
+        }
+        let now_ms = self.now_ms();
+        if self.machine.wakes_at() <= now_ms {
+            self.send_event(Event::Woken);
+        }
+        self.note_changes();
+        self.file.write(now_ms, || self.machine.nodes_conf());
+        self.update_shards(io);
+        self.release_replies(io);
+        self.take_due_actions(now_ms)
+    }
+
+    /// Pauses or resumes writes for a manual failover.
+    fn hold_for_failover(&mut self, io: &mut ShardIo, primary: &mut PrimarySide, barriers: &mut Barriers, hold: bool) {
+        self.pauses += 1;
+        self.paused_at = None;
+        primary.machine.is_paused = hold;
+        let pause = self.pauses;
+        let after = move |executor: &mut ControlExecutor, _: &mut ShardIo, number| {
+            if let Some(cluster) = executor.cluster.as_mut().filter(|cluster| hold && cluster.pauses == pause) {
+                cluster.paused_at = Some(number);
+            }
+        };
+        barriers.request(io, BarrierWork::HoldWrites { why: Hold::Failover, hold }, Box::new(after));
+    }
 }
 
 /// Checks that the other directives are compatible with cluster mode.
@@ -317,58 +389,21 @@ fn check_config(config: &Config) -> Result<(), &'static str> {
     }
 }
 
-impl Replication {
+impl ControlExecutor {
     /// Called once the data is loaded. The bus starts as soon as the shards have reported which slots have keys.
     pub(super) fn join_cluster(&mut self, io: &mut ShardIo) {
-        self.forget_inherited_removals();
+        self.migrations.forget_inherited_removals(&mut self.replica);
         if self.cluster.is_some() {
-            self.order_all(io, || Order::FindUsedSlots);
+            order_all(io, || Order::FindUsedSlots);
         }
-    }
-
-    /// Whether a slot import or a manual failover waits for the append-only file.
-    pub(super) fn cluster_awaits_disk(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.machine.awaits_disk() || self.migrations.awaits_disk())
     }
 
     /// Reports the current replication state to the state machine, and returns the driver.
-    fn updated_cluster(&mut self) -> Option<&mut ClusterSide> {
-        let is_loading = self.is_restoring() || self.replica.is_loading();
+    pub(super) fn updated_cluster(&mut self) -> Option<&mut ClusterSide> {
         let cluster = self.cluster.as_deref_mut()?;
-        let progress = self.replica.progress().filter(|_| !cluster.is_changing_role);
-        let is_primary_empty = self.replica.sync_refusal() == Some(SyncRefusal::EmptyPrimary);
-        let offset = match cluster.primary {
-            None => self.primary.machine.stream().offset(),
-            // This also applies after a start from files, when the link has never been up.
-            Some(_) if is_primary_empty => self.replica.applier.applied(),
-            Some(_) => progress.map_or(0, |(applied, _)| applied),
-        };
-        let primary_heard_ms = progress.map(|(_, silent_ms)| cluster.now_ms().saturating_sub(silent_ms));
-        let is_link_down = !self.replica.is_streaming();
-        let synced_offset = self.primary.machine.on_disk();
-        let state =
-            ReplicationState { offset, primary_heard_ms, synced_offset, is_loading, is_link_down, is_primary_empty };
-        if state != mem::replace(&mut cluster.replication, state) {
-            cluster.send_event(Event::Replication(state));
-        }
-        let has_busy_script = self.shared.busy_scripts.load(Ordering::Relaxed) > 0;
-        if has_busy_script != mem::replace(&mut cluster.has_busy_script, has_busy_script) {
-            cluster.send_event(Event::BusyScript(has_busy_script));
-        }
+        let is_loading = self.files.is_loading(&self.replica);
+        cluster.report_replication(&self.env.shared, &self.primary, &self.replica, is_loading);
         Some(cluster)
-    }
-
-    /// Handles the cluster's socket events, and returns all others.
-    pub(super) fn on_cluster_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<SocketEvent<'a>> {
-        let Some(cluster) = self.updated_cluster() else { return Some(event) };
-        if let SocketEvent::Readable { token: SAVED } = event {
-            cluster.on_saved();
-        } else if !cluster.bus.owns(&event) {
-            return Some(event);
-        } else if let Some(event) = cluster.bus.on_event(io, event) {
-            cluster.send_event(event);
-        }
-        None
     }
 
     pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, mut control: ClusterControl) {
@@ -399,22 +434,10 @@ impl Replication {
         if cluster.loading.is_some() {
             return cluster.release_replies(io);
         }
-        // The barrier's notification can overtake another shard's last batch.
-        if cluster.paused_at.take_if(|number| *number <= next_number).is_some() {
-            cluster.send_event(Event::WritesPaused { offset });
-        }
-        let now_ms = cluster.now_ms();
-        if cluster.machine.wakes_at() <= now_ms {
-            cluster.send_event(Event::Woken);
-        }
-        cluster.note_changes();
-        cluster.file.write(now_ms, || cluster.machine.nodes_conf());
-        cluster.update_shards(io);
-        cluster.release_replies(io);
-        let actions = cluster.take_due_actions(now_ms);
+        let actions = cluster.settle(io, next_number, offset);
         let follows_primary = !cluster.is_changing_role && cluster.machine.has_primary_at(cluster.primary.as_ref());
         if follows_primary && cluster.machine.take_chosen_primary() {
-            self.obey_choice_of_primary();
+            self.replica.obey_choice_of_primary();
         }
         self.act_for_cluster(io, actions);
     }
@@ -432,11 +455,15 @@ impl Replication {
                     }
                 }
                 Action::Close { link } => cluster.bus.close(io, link),
-                Action::PauseWrites => self.hold_for_failover(io, true),
-                Action::ResumeWrites => self.hold_for_failover(io, false),
-                Action::DropSlots(slots) => self.order_all(io, || Order::DropSlots(slots.clone())),
+                Action::PauseWrites => cluster.hold_for_failover(io, &mut self.primary, &mut self.barriers, true),
+                Action::ResumeWrites => cluster.hold_for_failover(io, &mut self.primary, &mut self.barriers, false),
+                Action::DropSlots(slots) => order_all(io, || Order::DropSlots(slots.clone())),
                 Action::Deliver(publication) => publications.push(publication),
-                Action::MayLeave => self.after_hand_over(io),
+                Action::MayLeave => {
+                    if self.shutdown.end_hand_over() {
+                        self.stop_writers(io);
+                    }
+                }
             }
         }
         if !publications.is_empty()
@@ -444,20 +471,5 @@ impl Replication {
         {
             io.post(0, Message::order(Order::BusMessages(messages)));
         }
-    }
-
-    /// Pauses or resumes writes for a manual failover.
-    fn hold_for_failover(&mut self, io: &mut ShardIo, hold: bool) {
-        let Some(cluster) = &mut self.cluster else { return };
-        cluster.pauses += 1;
-        cluster.paused_at = None;
-        self.primary.machine.is_paused = hold;
-        let pause = cluster.pauses;
-        let after = move |replication: &mut Replication, _: &mut ShardIo, number| {
-            if let Some(cluster) = replication.cluster.as_mut().filter(|cluster| hold && cluster.pauses == pause) {
-                cluster.paused_at = Some(number);
-            }
-        };
-        self.barrier(io, BarrierWork::HoldWrites { why: Hold::Failover, hold }, Box::new(after));
     }
 }

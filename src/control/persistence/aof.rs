@@ -5,48 +5,153 @@ use std::path::Path;
 
 use tracing::{info, warn};
 
-use super::{Purpose, Replication, names};
+use super::{Failure, Files, Purpose, names, observe_latency};
 use crate::base::clock;
 use crate::config::AppendFsync;
+use crate::control::replication::primary::io::PrimarySide;
+use crate::control::{ControlExecutor, Env, order_all};
 use crate::persistence::AofWriter;
 use crate::persistence::aof_threads::Outcome;
 use crate::persistence::schedule::Retry;
 use crate::shard::orders::Order;
-use crate::shard::{Message, ShardIo};
+use crate::shard::{Message, ShardIo, Shared};
 
-impl Replication {
+/// What the other parts of the node mean for the append-only file at this moment.
+struct Demands {
+    /// The process is about to exit, and the stream has its last writes.
+    closes: bool,
+    /// The primary's data is still to come.
+    awaits_data: bool,
+    is_replica: bool,
+    /// A slot import or a manual failover waits for the file.
+    cluster_waits: bool,
+}
+
+impl Files {
+    pub(super) fn start_aof(&mut self, io: &mut ShardIo, env: &Env, primary: &PrimarySide) {
+        if let Err(error) = self.lock(Path::new(&env.config.appenddirname)) {
+            return warn!("The append-only file cannot be started: {error}");
+        }
+        let offset = primary.machine.stream().offset();
+        let signal = self.signal(io);
+        let start =
+            |signal| AofWriter::start(self.previous_aof_thread.take(), signal, None, names(&env.config), offset);
+        match signal.and_then(start) {
+            Ok(log) => self.log = Some(log),
+            Err(error) => warn!("The append-only file cannot be started: {error}"),
+        }
+        self.publish_disk_errors(io, env);
+    }
+
+    /// Submits the due work to the AOF writer and releases anything that waits for it. Returns whether the wait for
+    /// the exit has ended.
+    fn pump(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, demands: Demands) -> bool {
+        let Demands { closes, awaits_data, is_replica, cluster_waits } = demands;
+        let (ends, saves) = (self.is_exiting, self.saving.is_some());
+        if self.moving.is_some() && (awaits_data || self.log.as_ref().is_none_or(|log| log.has_base)) {
+            self.moving = None;
+        }
+        let stream = primary.machine.stream();
+        self.answer_log_waits(io, stream, is_replica);
+        let is_done = match &mut self.log {
+            Some(log) => {
+                let policy = match env.config.appendfsync {
+                    _ if ends || cluster_waits || !self.log_waits.is_empty() => AppendFsync::Always,
+                    AppendFsync::Everysec if saves && env.config.no_appendfsync_on_rewrite => AppendFsync::No,
+                    policy => policy,
+                };
+                let note_s = env.config.aof_timestamp_enabled.then(|| clock::unix_ms() / 1000);
+                log.pump(stream, policy, primary.machine.has_replicas(), note_s);
+                if closes && log.is_idle(stream) {
+                    log.close();
+                }
+                // The file is useless without its first base, but a replica that awaits new data need not wait for one.
+                let is_whole = log.has_base || awaits_data;
+                (is_whole || log.failed.is_some()) && log.is_idle(stream)
+            }
+            None => true,
+        };
+        let sendable = self.log.as_ref().map_or(u64::MAX, |log| log.sendable(env.config.appendfsync));
+        primary.machine.send_up_to(sendable);
+        if env.config.syncs_always() {
+            self.release_replies(io, env);
+        }
+        let exits = is_done && closes && std::mem::take(&mut self.is_exiting);
+        if exits && let Some((error, _)) = self.log.as_ref().and_then(|log| log.failed.as_ref()) {
+            warn!("The append-only file may lack the last writes: {error}");
+        }
+        exits
+    }
+
+    /// Reacts to progress or replacement of the file: updates what the stream must keep, and releases waiting replies.
+    pub(super) fn on_aof_progress(&self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide) {
+        let log = self.log.as_ref();
+        primary.machine.saved_to(log.and_then(AofWriter::needed_offset), log.is_some_and(|log| log.has_base));
+        self.release_replies(io, env);
+    }
+
+    /// Reports to the shards which batches are on disk. Replicas do this too, because their first write after a
+    /// promotion must also wait.
+    fn release_replies(&self, io: &mut ShardIo, env: &Env) {
+        let synced = self.log.as_ref().filter(|log| log.has_base).map(|log| log.synced_number);
+        let below = synced.or(self.moving).filter(|_| env.config.syncs_always()).unwrap_or(u64::MAX);
+        for shard in env.shared.set_on_disk(below, io.shards()) {
+            io.post(shard, Message::order(Order::MoreIsOnDisk));
+        }
+    }
+
+    /// Pauses writers, and the stream from this node's primary, while the disk lags too far. Returns whether the pause
+    /// has just ended, in which case the caller resumes that stream.
+    pub(super) fn hold_for_disk(&mut self, io: &mut ShardIo, shared: &Shared, primary: &PrimarySide) -> bool {
+        let is_late = self.log.as_ref().is_some_and(|log| log.is_lagging(primary.machine.stream()));
+        self.is_disk_lagging = is_late;
+        let was_late = shared.sequencer.hold(is_late);
+        if is_late && !was_late {
+            self.stats.delayed_syncs += 1;
+            warn!(
+                "Asynchronous AOF fsync is taking too long (disk is busy?). Writing clients are paused until it completes."
+            );
+        } else if was_late && !is_late {
+            order_all(io, || Order::Wake);
+        }
+        was_late && !is_late
+    }
+}
+
+impl ControlExecutor {
     /// Applies changes of `appendonly`, `dbfilename` and `dir`.
     pub fn configure_files(&mut self, io: &mut ShardIo) {
         if self.files.restore.is_some() {
             return; // called again when the restore ends
         }
-        let has_moved = self.files.folder != self.config.dir;
+        let has_moved = self.files.folder != self.env.config.dir;
         if has_moved {
             self.switch_folder(io);
         }
-        if has_moved || self.files.snapshot_name != self.config.dbfilename && self.files.saving.is_none() {
-            self.files.snapshot_name.clone_from(&self.config.dbfilename);
-            let (snapshot, folder) = (Path::new(&self.config.dbfilename), Path::new(&self.config.appenddirname));
+        if has_moved || self.files.snapshot_name != self.env.config.dbfilename && self.files.saving.is_none() {
+            self.files.snapshot_name.clone_from(&self.env.config.dbfilename);
+            let (snapshot, folder) =
+                (Path::new(&self.env.config.dbfilename), Path::new(&self.env.config.appenddirname));
             self.files.locks.retain(|lock| lock.is_for(snapshot) || lock.is_for(folder));
         }
-        self.files.rewrites_only &= !self.config.appendonly;
-        match (self.config.appendonly, &self.files.log) {
-            (true, None) => self.start_aof(io),
+        self.files.rewrites_only &= !self.env.config.appendonly;
+        match (self.env.config.appendonly, &self.files.log) {
+            (true, None) => self.files.start_aof(io, &self.env, &self.primary),
             (false, Some(_)) if !self.files.rewrites_only => {
                 self.files.is_rewrite_scheduled = false;
                 self.stop_aof(io, "'appendonly' was turned off");
             }
             (_, Some(_)) | (false, None) => {}
         }
-        self.publish_disk_errors(io);
-        self.on_aof_progress(io);
+        self.files.publish_disk_errors(io, &self.env);
+        self.files.on_aof_progress(io, &self.env, &mut self.primary);
         self.start_scheduled_save(io);
     }
 
     /// Moves persistence to the new `dir`.
     fn switch_folder(&mut self, io: &mut ShardIo) {
         if self.files.log.is_some() {
-            info!("Starting a new append-only file in {}", self.config.dir.display());
+            info!("Starting a new append-only file in {}", self.env.config.dir.display());
         }
         let whole_log = self.files.log.as_ref().filter(|log| log.has_base);
         self.files.moving = whole_log.map(|log| log.synced_number).or(self.files.moving);
@@ -59,7 +164,7 @@ impl Replication {
         self.stop_aof(io, "'dir' was changed");
         self.cancel_save(io, "'dir' was changed");
         self.files.rewrite_retry = Retry::default();
-        self.files.folder.clone_from(&self.config.dir);
+        self.files.folder.clone_from(&self.env.config.dir);
     }
 
     pub(super) fn stop_aof(&mut self, io: &mut ShardIo, reason: &str) {
@@ -72,29 +177,16 @@ impl Replication {
         if let Some(log) = self.files.log.take() {
             self.files.previous_aof_thread = Some(log.end(self.primary.machine.stream()));
         }
-        if !self.config.appendonly {
+        if !self.env.config.appendonly {
             self.primary.machine.on_aof_disabled();
             self.run_primary_actions(io);
         }
         if rewrites {
             self.cancel_save(io, reason);
         }
-        self.hold_for_disk(io);
-    }
-
-    pub(super) fn start_aof(&mut self, io: &mut ShardIo) {
-        if let Err(error) = self.files.lock(Path::new(&self.config.appenddirname)) {
-            return warn!("The append-only file cannot be started: {error}");
+        if self.files.hold_for_disk(io, &self.env.shared, &self.primary) {
+            self.catch_up(io);
         }
-        let offset = self.primary.machine.stream().offset();
-        let signal = self.files.signal(io);
-        let start =
-            |signal| AofWriter::start(self.files.previous_aof_thread.take(), signal, None, names(&self.config), offset);
-        match signal.and_then(start) {
-            Ok(log) => self.files.log = Some(log),
-            Err(error) => warn!("The append-only file cannot be started: {error}"),
-        }
-        self.publish_disk_errors(io);
     }
 
     /// Suspends persistence because another node's data replaces the data set, so the file cannot be continued.
@@ -109,68 +201,21 @@ impl Replication {
             }
             log.suspend();
         }
-        self.on_aof_progress(io);
+        self.files.on_aof_progress(io, &self.env, &mut self.primary);
     }
 
-    /// Submits the due work to the AOF writer and releases anything that waits for it.
+    /// Advances the append-only file, and exits if a shutdown was waiting only for that.
     pub fn pump_aof(&mut self, io: &mut ShardIo) {
-        let ends = self.files.when_saved.is_some();
-        let closes = ends && self.has_last_writes();
-        let (saves, awaits_data) = (self.files.saving.is_some(), self.awaits_data());
-        if self.files.moving.is_some() && (awaits_data || self.files.log.as_ref().is_none_or(|log| log.has_base)) {
-            self.files.moving = None;
-        }
-        self.answer_log_waits(io);
-        let stream = self.primary.machine.stream();
-        let cluster_waits = self.cluster_awaits_disk();
-        let is_done = match &mut self.files.log {
-            Some(log) => {
-                let policy = match self.config.appendfsync {
-                    _ if ends || cluster_waits || !self.files.log_waits.is_empty() => AppendFsync::Always,
-                    AppendFsync::Everysec if saves && self.config.no_appendfsync_on_rewrite => AppendFsync::No,
-                    policy => policy,
-                };
-                let note_s = self.config.aof_timestamp_enabled.then(|| clock::unix_ms() / 1000);
-                log.pump(stream, policy, self.primary.machine.has_replicas(), note_s);
-                if closes && log.is_idle(stream) {
-                    log.close();
-                }
-                // The file is useless without its first base, but a replica that awaits new data need not wait for one.
-                let is_whole = log.has_base || awaits_data;
-                (is_whole || log.failed.is_some()) && log.is_idle(stream)
-            }
-            None => true,
+        let cluster = self.cluster.as_ref();
+        let demands = Demands {
+            closes: self.files.is_exiting && self.shutdown.has_last_writes(self.primary.machine.stream()),
+            awaits_data: self.replica.awaits_data(),
+            is_replica: self.roles.is_replica(&self.replica),
+            cluster_waits: cluster
+                .is_some_and(|cluster| cluster.machine.awaits_disk() || self.migrations.awaits_disk()),
         };
-        let sendable = self.files.log.as_ref().map_or(u64::MAX, |log| log.sendable(self.config.appendfsync));
-        self.primary.machine.send_up_to(sendable);
-        if self.config.syncs_always() {
-            self.release_replies(io);
-        }
-        if is_done
-            && closes
-            && let Some(then) = self.files.when_saved.take()
-        {
-            if let Some((error, _)) = self.files.log.as_ref().and_then(|log| log.failed.as_ref()) {
-                warn!("The append-only file may lack the last writes: {error}");
-            }
-            then(self, io);
-        }
-    }
-
-    /// Reacts to progress or replacement of the file: updates what the stream must keep, and releases waiting replies.
-    pub(super) fn on_aof_progress(&mut self, io: &mut ShardIo) {
-        let log = self.files.log.as_ref();
-        self.primary.machine.saved_to(log.and_then(AofWriter::needed_offset), log.is_some_and(|log| log.has_base));
-        self.release_replies(io);
-    }
-
-    /// Reports to the shards which batches are on disk. Replicas do this too, because their first write after a
-    /// promotion must also wait.
-    fn release_replies(&self, io: &mut ShardIo) {
-        let synced = self.files.log.as_ref().filter(|log| log.has_base).map(|log| log.synced_number);
-        let below = synced.or(self.files.moving).filter(|_| self.config.syncs_always()).unwrap_or(u64::MAX);
-        for shard in self.shared.set_on_disk(below, io.shards()) {
-            io.post(shard, Message::order(Order::MoreIsOnDisk));
+        if self.files.pump(io, &self.env, &mut self.primary, demands) {
+            self.end_process(io);
         }
     }
 
@@ -179,11 +224,11 @@ impl Replication {
         if let Some(signal) = &self.files.signal {
             signal.take();
         }
-        self.on_emptying(io);
+        self.files.on_emptying(io, &self.env);
         self.on_snapshot_file(io);
         let done = self.files.log.as_mut().map(AofWriter::completions).unwrap_or_default();
         for done in done {
-            self.observe_latency(io, done.event, done.took);
+            observe_latency(io, &self.env.config, done.event, done.took);
             let Some(log) = &mut self.files.log else { return };
             let is_of_base = log.is_for_current_base(&done);
             let had_failed = log.failed.is_some();
@@ -191,7 +236,9 @@ impl Replication {
             let has_failed = log.failed.is_some();
             match done.result {
                 Ok(Outcome::BaseAt(place)) if is_of_base => {
-                    self.open_snapshot_file(io, Some(place));
+                    if let Err(error) = self.files.open_snapshot_file(io, &self.env.config, Some(place)) {
+                        self.finish_save(io, Err(Failure::Broken(error.to_string())));
+                    }
                 }
                 Ok(Outcome::BaseFinished) if is_of_base => {
                     log.has_base = true;
@@ -199,7 +246,7 @@ impl Replication {
                     self.finish_save(io, Ok(()));
                 }
                 Ok(_) => {}
-                Err(error) if is_of_base => self.saving_failed(io, &error),
+                Err(error) if is_of_base => self.finish_save(io, Err(Failure::Broken(error))),
                 Err(error) => {
                     if !had_failed {
                         warn!("Error writing to the AOF file: {error}. Clients may not write until that works again.");
@@ -210,28 +257,12 @@ impl Replication {
                 if had_failed {
                     info!("AOF write error looks solved. The instance can write again.");
                 }
-                self.publish_disk_errors(io);
+                self.files.publish_disk_errors(io, &self.env);
             }
             if more {
-                self.on_aof_progress(io);
+                self.files.on_aof_progress(io, &self.env, &mut self.primary);
             }
         }
         self.pump_aof(io);
-    }
-
-    /// Pauses writers, and the stream from this node's primary, while the disk lags too far.
-    pub(super) fn hold_for_disk(&mut self, io: &mut ShardIo) {
-        let is_late = self.files.log.as_ref().is_some_and(|log| log.is_lagging(self.primary.machine.stream()));
-        self.files.is_disk_lagging = is_late;
-        let was_late = self.shared.sequencer.hold(is_late);
-        if is_late && !was_late {
-            self.files.stats.delayed_syncs += 1;
-            warn!(
-                "Asynchronous AOF fsync is taking too long (disk is busy?). Writing clients are paused until it completes."
-            );
-        } else if was_late && !is_late {
-            self.order_all(io, || Order::Wake);
-            self.catch_up(io);
-        }
     }
 }

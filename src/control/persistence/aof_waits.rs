@@ -1,8 +1,9 @@
 //! Commands that are answered only when the append-only file has every earlier write on disk, whatever `appendfsync`
 //! is: FLUSHALL, and a CONFIG SET that ends or moves the file.
 
-use super::{Replication, Saved};
+use super::{Files, Saved};
 use crate::commands::Error;
+use crate::journal::stream::Stream;
 use crate::shard::ShardIo;
 use crate::shard::mesh::tasks::Answer;
 
@@ -17,19 +18,18 @@ pub(super) struct LogWait {
     answer: Answer<Saved>,
 }
 
-impl Replication {
-    /// Answers when the batches below `number` are on disk, or at once if no append-only file is in effect.
-    pub fn sync_log(&mut self, io: &mut ShardIo, number: u64, answer: Answer<Saved>) {
-        self.files.log_waits.push(LogWait { number, offset: None, answer });
-        self.pump_aof(io);
+impl Files {
+    /// Makes a later `pump_aof` answer when the batches below `number` are on disk, or when no append-only file is in
+    /// effect.
+    pub fn await_sync(&mut self, number: u64, answer: Answer<Saved>) {
+        self.log_waits.push(LogWait { number, offset: None, answer });
     }
 
-    pub(super) fn answer_log_waits(&mut self, io: &mut ShardIo) {
-        if self.files.log_waits.is_empty() || self.files.moving.is_some() {
+    pub(super) fn answer_log_waits(&mut self, io: &mut ShardIo, stream: &Stream, is_replica: bool) {
+        if self.log_waits.is_empty() || self.moving.is_some() {
             return;
         }
-        let (stream, is_replica) = (self.primary.machine.stream(), self.target().is_some());
-        let log = self.files.log.as_ref().filter(|log| log.has_base);
+        let log = self.log.as_ref().filter(|log| log.has_base);
         if log.is_some_and(|log| log.failed.is_some()) {
             return self.fail_log_waits(io);
         }
@@ -39,10 +39,10 @@ impl Replication {
             }
             log.is_none_or(|log| wait.offset.is_some_and(|offset| log.needed_offset() >= Some(offset)))
         };
-        self.files.log_waits.extract_if(.., is_over).for_each(|wait| wait.answer.send(io, Ok(())));
+        self.log_waits.extract_if(.., is_over).for_each(|wait| wait.answer.send(io, Ok(())));
     }
 
     pub(super) fn fail_log_waits(&mut self, io: &mut ShardIo) {
-        self.files.log_waits.drain(..).for_each(|wait| wait.answer.send(io, Err(NOT_WRITTEN)));
+        self.log_waits.drain(..).for_each(|wait| wait.answer.send(io, Err(NOT_WRITTEN)));
     }
 }

@@ -10,9 +10,10 @@ use std::time::Instant;
 
 use tracing::{info, warn};
 
-use super::{Purpose, Replication, Saved};
+use super::{Files, Purpose, Saved};
 use crate::base::{clock, memory};
 use crate::commands::Error;
+use crate::control::{ControlExecutor, Env};
 use crate::persistence::{Destination, Syncs};
 use crate::runtime::Worker;
 use crate::shard::ShardIo;
@@ -43,71 +44,77 @@ fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
     installed.inspect_err(|_| destination.supersede_older())
 }
 
-impl Replication {
-    /// Abandons any snapshot that may contain the flushed keys. With save points, answers once `dump.rdb` is empty.
-    pub fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
-        if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
-            self.cancel_save(io, "all databases were emptied");
-        }
-        if self.is_restoring() || self.config.save.0.is_empty() {
-            return answer.send(io, Ok(()));
-        }
-        let flush = Flush { changes, began: Instant::now(), answer };
-        match self.begin_emptying(io) {
+impl Files {
+    /// Starts replacing `dump.rdb` with an empty snapshot. The flush is answered when that has ended.
+    fn empty_snapshot(&mut self, io: &mut ShardIo, env: &Env, flush: Flush) {
+        match self.begin_emptying(io, env) {
             Ok(emptying) => emptying.flushes.push_back(flush),
-            Err(error) => self.finish_flush(io, flush, Err(error)),
+            Err(error) => self.finish_flush(io, env, flush, Err(error)),
         }
     }
 
-    fn begin_emptying(&mut self, io: &mut ShardIo) -> io::Result<&mut EmptySnapshots> {
-        let destination = self.snapshot_destination()?;
+    fn begin_emptying(&mut self, io: &mut ShardIo, env: &Env) -> io::Result<&mut EmptySnapshots> {
+        let destination = self.snapshot_destination(&env.config)?;
         let header = SnapshotHeader {
             unix_s: clock::unix_ms() / 1000,
             used_memory: memory::used_bytes(),
-            libraries: self.shared.library_codes(),
+            libraries: env.shared.library_codes(),
             ..SnapshotHeader::default()
         };
-        let emptying = match self.files.emptying.take() {
+        let emptying = match self.emptying.take() {
             Some(emptying) => emptying,
             None => {
-                let writer = Worker::start("emptying", None, self.files.signal(io)?, write)?;
+                let writer = Worker::start("emptying", None, self.signal(io)?, write)?;
                 EmptySnapshots { writer, flushes: VecDeque::new() }
             }
         };
-        emptying.writer.submit((destination, flushed_rdb(&header, self.config.rdbchecksum)));
-        Ok(self.files.emptying.insert(emptying))
+        emptying.writer.submit((destination, flushed_rdb(&header, env.config.rdbchecksum)));
+        Ok(self.emptying.insert(emptying))
     }
 
     /// Answers the flushes whose files are written. The thread ends with the last one.
-    pub(super) fn on_emptying(&mut self, io: &mut ShardIo) {
-        let Some(mut emptying) = self.files.emptying.take() else { return };
+    pub(super) fn on_emptying(&mut self, io: &mut ShardIo, env: &Env) {
+        let Some(mut emptying) = self.emptying.take() else { return };
         for result in emptying.writer.done() {
             if let Some(flush) = emptying.flushes.pop_front() {
-                self.finish_flush(io, flush, result);
+                self.finish_flush(io, env, flush, result);
             }
         }
-        self.files.emptying = Some(emptying).filter(|emptying| !emptying.flushes.is_empty());
+        self.emptying = Some(emptying).filter(|emptying| !emptying.flushes.is_empty());
     }
 
-    fn finish_flush(&mut self, io: &mut ShardIo, flush: Flush, result: io::Result<u64>) {
-        let name = self.config.dbfilename.display();
+    fn finish_flush(&mut self, io: &mut ShardIo, env: &Env, flush: Flush, result: io::Result<u64>) {
+        let name = env.config.dbfilename.display();
         let reply = match &result {
             Ok(bytes) => {
                 info!("DB saved on disk: {bytes} bytes");
                 Ok(())
             }
             // Without a file, as in a read-only folder, no key can reappear. This failure must not block later writes.
-            Err(error) if matches!(Path::new(&self.config.dbfilename).try_exists(), Ok(false)) => {
+            Err(error) if matches!(Path::new(&env.config.dbfilename).try_exists(), Ok(false)) => {
                 warn!("No {name} can be written after FLUSHALL: {error}");
                 return flush.answer.send(io, Ok(()));
             }
             Err(error) => {
                 warn!("{name} cannot be emptied after FLUSHALL: {error}. Its keys would return with a restart.");
                 let text = format!("ERR The keys are removed from memory, but {name} cannot be emptied: {error}");
-                if self.config.stop_writes_on_bgsave_error { Err(Error::with(text)) } else { Ok(()) }
+                if env.config.stop_writes_on_bgsave_error { Err(Error::with(text)) } else { Ok(()) }
             }
         };
-        self.record_save(io, result.is_ok().then_some(flush.changes), flush.began.elapsed().as_secs());
+        self.record_save(io, env, result.is_ok().then_some(flush.changes), flush.began.elapsed().as_secs());
         flush.answer.send(io, reply);
+    }
+}
+
+impl ControlExecutor {
+    /// Abandons any snapshot that may contain the flushed keys. With save points, answers once `dump.rdb` is empty.
+    pub fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
+        if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
+            self.cancel_save(io, "all databases were emptied");
+        }
+        if self.files.is_restoring() || self.env.config.save.0.is_empty() {
+            return answer.send(io, Ok(()));
+        }
+        self.files.empty_snapshot(io, &self.env, Flush { changes, began: Instant::now(), answer });
     }
 }

@@ -14,10 +14,13 @@ use std::time::Instant;
 use bytes::Bytes;
 use tracing::{info, warn};
 
-use super::{Purpose, Replication};
+use super::{Files, Purpose, StartupFiles, observe_latency};
 use crate::base::clock;
 use crate::commands::Error;
-use crate::control::replication::primary::io::Cut;
+use crate::config::Config;
+use crate::control::cut::{Cut, CutRequest};
+use crate::control::replication::primary::io::PrimarySide;
+use crate::control::{ControlExecutor, Env, order_all};
 use crate::journal::stream::CutAt;
 use crate::persistence::append_only::manifest_name;
 use crate::persistence::schedule::Retry;
@@ -117,7 +120,153 @@ fn work(target: Target, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(
     move |job| run(job).unwrap_or_else(|error: io::Error| Done::Failed(error.to_string()))
 }
 
-impl Replication {
+impl Files {
+    /// Locks `dump.rdb`, and returns the destination of a snapshot that is newer than all before.
+    pub(super) fn snapshot_destination(&mut self, config: &Config) -> io::Result<Destination> {
+        let path = Path::new(&config.dbfilename);
+        self.lock(path).map_err(io::Error::other)?;
+        let mut destination = self.destinations.next(path)?;
+        if self.has_aof() && self.log.as_ref().is_some_and(|log| log.has_base && log.failed.is_none()) {
+            let names = super::names(config);
+            let manifest = byte_text::decode_os(&manifest_name(&names.folder, &names.file));
+            destination.manifest = Some(destination.path.with_file_name(manifest));
+        }
+        Ok(destination)
+    }
+
+    /// Starts the writer thread: for a base at `place`, otherwise for `dump.rdb` under a temporary name.
+    pub(super) fn open_snapshot_file(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        place: Option<PathBuf>,
+    ) -> io::Result<()> {
+        let target = match place {
+            Some(place) => Target::Base(place),
+            None => Target::Snapshot(self.snapshot_destination(config)?),
+        };
+        let syncs = if config.rdb_save_incremental_fsync { Syncs::AsItGrows } else { Syncs::AtTheEnd };
+        let Some(saving) = &mut self.saving else { return Ok(()) };
+        if let Target::Snapshot(destination) = &target {
+            saving.path.clone_from(&destination.path);
+        }
+        let is_wanted = saving.is_wanted.clone();
+        let before = self.previous_save_thread.take();
+        let worker = Worker::start("saving", before, self.signal(io)?, work(target, syncs, is_wanted))?;
+        if let Some(saving) = &mut self.saving {
+            saving.file = Some(worker);
+        }
+        self.write_snapshot();
+        Ok(())
+    }
+
+    /// Handles a snapshot chunk from a shard.
+    pub fn save_chunk(&mut self, io: &mut ShardIo, primary: &mut PrimarySide, chunk: Chunk) {
+        let Some(saving) = self.saving.as_mut().filter(|saving| saving.id == chunk.id) else { return };
+        if saving.snapshot.stage == Stage::Starting {
+            return saving.snapshot.defer_chunk(chunk);
+        }
+        saving.snapshot.chunk(chunk);
+        self.write_snapshot();
+        self.finish_snapshot(io, primary);
+    }
+
+    fn write_snapshot(&mut self) {
+        let Some(Saving { snapshot, sink, file: Some(file), .. }) = &mut self.saving else { return };
+        while let Some(bytes) = snapshot.next_for(*sink) {
+            file.submit(Job::Write(bytes));
+        }
+    }
+
+    /// Grants the shards credit for the bytes that are written, and finishes the file after the last of them.
+    fn finish_snapshot(&mut self, io: &mut ShardIo, primary: &mut PrimarySide) {
+        let Some(saving) = &mut self.saving else { return };
+        let Some(file) = &saving.file else { return };
+        let to = saving.snapshot.confirmed(saving.sink);
+        let mut granted = Vec::new();
+        saving.snapshot.release(to, |shard, bytes| granted.push((shard, bytes)));
+        if saving.snapshot.ends_at(to) && !std::mem::replace(&mut saving.is_finishing, true) {
+            file.submit(Job::Finish);
+        }
+        let id = saving.id;
+        granted.into_iter().for_each(|(shard, bytes)| primary.grant_snapshot(io, id, shard, bytes));
+    }
+
+    /// Updates the statistics, the retry timers and the append-only file after `saving` has ended.
+    fn record_outcome(
+        &mut self,
+        io: &mut ShardIo,
+        env: &Env,
+        primary: &mut PrimarySide,
+        saving: &Saving,
+        result: &Result<(), Failure>,
+    ) {
+        let took_s = saving.began.elapsed().as_secs();
+        let now_s = clock::unix_ms() / 1000;
+        let is_well = result.is_ok();
+        match saving.purpose {
+            Purpose::Base if matches!(result, Err(Failure::Cancelled(_))) => {
+                self.abandon_base();
+                self.on_aof_progress(io, env, primary);
+            }
+            _ if matches!(result, Err(Failure::Cancelled(_))) => {}
+            Purpose::Rdb | Purpose::Reload => {
+                self.snapshot_is_stale = false;
+                self.record_save(io, env, saving.cut.as_ref().filter(|_| is_well).map(|cut| cut.changes), took_s);
+            }
+            Purpose::Base => {
+                if !is_well {
+                    self.abandon_base();
+                    if self.moving.take().is_some() {
+                        self.fail_log_waits(io);
+                    }
+                }
+                let stats = &mut self.stats;
+                stats.last_rewrite = Some((is_well, took_s));
+                stats.rewrites += 1;
+                stats.rewrite_failures = if is_well { 0 } else { stats.rewrite_failures + 1 };
+                self.rewrite_retry = Retry::after_rewrite(now_s, stats.rewrite_failures);
+                self.on_aof_progress(io, env, primary);
+            }
+        }
+    }
+
+    /// Records an attempt to write `dump.rdb`. `changes` is the change count that the file includes, or `None` on
+    /// failure.
+    pub(super) fn record_save(&mut self, io: &mut ShardIo, env: &Env, changes: Option<u64>, took_s: u64) {
+        let now_s = clock::unix_ms() / 1000;
+        self.stats.last_save = Some((changes.is_some(), took_s));
+        if let Some(changes) = changes {
+            self.stats.saves += 1;
+            env.shared.saved_changes.fetch_max(changes, Ordering::Relaxed);
+            env.shared.last_save_s.store(now_s, Ordering::Relaxed);
+        } else {
+            self.save_retry = Retry::after_save(now_s);
+        }
+        self.publish_disk_errors(io, env);
+    }
+}
+
+impl Saving {
+    /// Logs why the save ends early, and aborts its snapshot on all shards. The previous file stays.
+    fn abort(&self, io: &mut ShardIo, failure: &Failure) {
+        let (id, error) = (self.id, failure.text());
+        match self.purpose {
+            _ if matches!(failure, Failure::Cancelled(_)) => {
+                info!("The save in progress was cancelled: {error}")
+            }
+            Purpose::Rdb | Purpose::Reload => warn!(
+                "Background saving error: {error}. Check that 'dir' is writable and has free space. The previous snapshot is unchanged."
+            ),
+            Purpose::Base => warn!(
+                "Background AOF rewrite terminated with error: {error}. The current append-only file stays in use. Check that 'dir' has free space."
+            ),
+        }
+        order_all(io, || Order::AbortSnapshot { id });
+    }
+}
+
+impl ControlExecutor {
     /// Starts saving a snapshot. No other snapshot may be in progress. `answer` is sent when the save ends.
     pub(super) fn begin_saving(&mut self, io: &mut ShardIo, purpose: Purpose, answer: Option<Answer<Saved>>) {
         let machine = &mut self.primary.machine;
@@ -126,7 +275,7 @@ impl Replication {
         let id = machine.begin_saving(in_stream);
         let is_base = purpose == Purpose::Base;
         let mut snapshot = Snapshot::new(id, SnapshotFormat::Rdb, Delivery::File { is_base });
-        snapshot.has_checksum = self.config.rdbchecksum;
+        snapshot.has_checksum = self.env.config.rdbchecksum;
         if is_base {
             info!("Background append only file rewriting started");
             self.files.await_cut(offset);
@@ -149,8 +298,8 @@ impl Replication {
             is_wanted: Arc::new(AtomicBool::new(true)),
         };
         self.files.saving = Some(saving);
-        let then = move |replication: &mut Replication, io: &mut ShardIo, cut: Cut| replication.save_cut(io, id, cut);
-        self.take_snapshot(io, id, SnapshotFormat::Rdb, in_stream, Box::new(then));
+        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| executor.save_cut(io, id, cut);
+        self.take_snapshot(io, CutRequest { id, format: SnapshotFormat::Rdb, logs: in_stream }, Box::new(then));
     }
 
     fn save_cut(&mut self, io: &mut ShardIo, id: u64, cut: Cut) {
@@ -160,7 +309,7 @@ impl Replication {
         let at = cut.at;
         saving.cut = Some(cut);
         let took = saving.began.elapsed();
-        self.observe_latency(io, "rdb-cut", took);
+        observe_latency(io, &self.env.config, "rdb-cut", took);
         let is_in_stream = self.primary.machine.awaits_cut();
         match self.primary.machine.cut_saving(at) {
             Some(offset) => self.on_save_cut_offset(io, offset),
@@ -179,7 +328,7 @@ impl Replication {
         if saving.purpose == Purpose::Base {
             let id = self.primary.machine.stream().history().id().to_owned();
             self.files.cut_log(&id, offset, db);
-            self.on_aof_progress(io);
+            self.files.on_aof_progress(io, &self.env, &mut self.primary);
         }
         self.save_from(io, Some((offset, db)));
         self.pump_aof(io);
@@ -192,80 +341,12 @@ impl Replication {
         let position = position.map(|(offset, db)| StreamPosition { db: db.into(), replication_id: &history, offset });
         saving.snapshot.begin(&cut.header, position);
         let early = saving.snapshot.take_early();
-        if saving.purpose != Purpose::Base {
-            self.open_snapshot_file(io, None);
+        if saving.purpose != Purpose::Base
+            && let Err(error) = self.files.open_snapshot_file(io, &self.env.config, None)
+        {
+            self.finish_save(io, Err(Failure::Broken(error.to_string())));
         }
-        early.into_iter().for_each(|chunk| self.save_chunk(io, chunk));
-    }
-
-    /// Locks `dump.rdb`, and returns the destination of a snapshot that is newer than all before.
-    pub(super) fn snapshot_destination(&mut self) -> io::Result<Destination> {
-        let path = Path::new(&self.config.dbfilename);
-        self.files.lock(path).map_err(io::Error::other)?;
-        let mut destination = self.files.destinations.next(path)?;
-        if self.has_aof() && self.files.log.as_ref().is_some_and(|log| log.has_base && log.failed.is_none()) {
-            let names = super::names(&self.config);
-            let manifest = byte_text::decode_os(&manifest_name(&names.folder, &names.file));
-            destination.manifest = Some(destination.path.with_file_name(manifest));
-        }
-        Ok(destination)
-    }
-
-    /// Starts the writer thread: for a base at `place`, otherwise for `dump.rdb` under a temporary name.
-    pub(super) fn open_snapshot_file(&mut self, io: &mut ShardIo, place: Option<PathBuf>) {
-        let target =
-            match place.map_or_else(|| self.snapshot_destination().map(Target::Snapshot), |at| Ok(Target::Base(at))) {
-                Ok(target) => target,
-                Err(error) => return self.saving_failed(io, &error.to_string()),
-            };
-        let syncs = if self.config.rdb_save_incremental_fsync { Syncs::AsItGrows } else { Syncs::AtTheEnd };
-        let Some(saving) = &mut self.files.saving else { return };
-        if let Target::Snapshot(destination) = &target {
-            saving.path.clone_from(&destination.path);
-        }
-        let is_wanted = saving.is_wanted.clone();
-        let before = self.files.previous_save_thread.take();
-        let started = self
-            .files
-            .signal(io)
-            .and_then(|signal| Worker::start("saving", before, signal, work(target, syncs, is_wanted)));
-        match (started, &mut self.files.saving) {
-            (Ok(worker), Some(saving)) => saving.file = Some(worker),
-            (Err(error), Some(_)) => return self.saving_failed(io, &error.to_string()),
-            (_, None) => {}
-        }
-        self.write_snapshot();
-    }
-
-    /// Handles a snapshot chunk from a shard.
-    pub(in crate::control) fn save_chunk(&mut self, io: &mut ShardIo, chunk: Chunk) {
-        let Some(saving) = self.files.saving.as_mut().filter(|saving| saving.id == chunk.id) else { return };
-        if saving.snapshot.stage == Stage::Starting {
-            return saving.snapshot.defer_chunk(chunk);
-        }
-        saving.snapshot.chunk(chunk);
-        self.write_snapshot();
-        self.finish_snapshot(io);
-    }
-
-    fn write_snapshot(&mut self) {
-        let Some(Saving { snapshot, sink, file: Some(file), .. }) = &mut self.files.saving else { return };
-        while let Some(bytes) = snapshot.next_for(*sink) {
-            file.submit(Job::Write(bytes));
-        }
-    }
-
-    fn finish_snapshot(&mut self, io: &mut ShardIo) {
-        let Some(saving) = &mut self.files.saving else { return };
-        let Some(file) = &saving.file else { return };
-        let to = saving.snapshot.confirmed(saving.sink);
-        let mut granted = Vec::new();
-        saving.snapshot.release(to, |shard, bytes| granted.push((shard, bytes)));
-        if saving.snapshot.ends_at(to) && !std::mem::replace(&mut saving.is_finishing, true) {
-            file.submit(Job::Finish);
-        }
-        let id = saving.id;
-        granted.into_iter().for_each(|(shard, bytes)| self.grant_snapshot(io, id, shard, bytes));
+        early.into_iter().for_each(|chunk| self.files.save_chunk(io, &mut self.primary, chunk));
     }
 
     /// Handles completions from the writer thread.
@@ -279,99 +360,54 @@ impl Replication {
             match done {
                 Done::Written(bytes) => {
                     saving.snapshot.confirm(saving.sink, bytes);
-                    self.finish_snapshot(io);
+                    self.files.finish_snapshot(io, &mut self.primary);
                 }
                 Done::Finished(_) if saving.purpose == Purpose::Base => self.files.finish_base(),
                 Done::Finished(bytes) => {
                     info!("DB saved on disk: {bytes} bytes");
                     self.finish_save(io, Ok(()));
                 }
-                Done::Failed(error) => return self.saving_failed(io, &error),
+                Done::Failed(error) => return self.finish_save(io, Err(Failure::Broken(error))),
             }
         }
-    }
-
-    /// Abandons the save after an error. The previous file stays.
-    #[cold]
-    pub(in crate::control) fn saving_failed(&mut self, io: &mut ShardIo, error: &str) {
-        self.abandon_saving(io, Failure::Broken(error.to_owned()));
     }
 
     /// Cancels the current save, if any.
     pub(in crate::control) fn cancel_save(&mut self, io: &mut ShardIo, reason: &str) {
-        self.abandon_saving(io, Failure::Cancelled(reason.to_owned()));
+        self.finish_save(io, Err(Failure::Cancelled(reason.to_owned())));
     }
 
-    fn abandon_saving(&mut self, io: &mut ShardIo, failure: Failure) {
-        let Some(saving) = &self.files.saving else { return };
-        let (id, error) = (saving.id, failure.text());
-        match saving.purpose {
-            _ if matches!(failure, Failure::Cancelled(_)) => {
-                info!("The save in progress was cancelled: {error}")
-            }
-            Purpose::Rdb | Purpose::Reload => warn!(
-                "Background saving error: {error}. Check that 'dir' is writable and has free space. The previous snapshot is unchanged."
-            ),
-            Purpose::Base => warn!(
-                "Background AOF rewrite terminated with error: {error}. The current append-only file stays in use. Check that 'dir' has free space."
-            ),
-        }
-        self.order_all(io, || Order::AbortSnapshot { id });
-        self.finish_save(io, Err(failure));
-    }
-
-    /// Finishes the save, successful or not.
-    pub(super) fn finish_save(&mut self, io: &mut ShardIo, result: Result<(), Failure>) {
+    /// Finishes the save in progress, if any, and continues whatever waited for it. An error abandons the save.
+    pub(in crate::control) fn finish_save(&mut self, io: &mut ShardIo, result: Result<(), Failure>) {
         let Some(mut saving) = self.files.saving.take() else { return };
+        if let Err(failure) = &result {
+            saving.abort(io, failure);
+        }
         saving.is_wanted.store(false, Ordering::Relaxed);
         self.files.previous_save_thread =
             saving.file.take().map(Worker::end).or(self.files.previous_save_thread.take());
-        let took_s = saving.began.elapsed().as_secs();
-        let now_s = clock::unix_ms() / 1000;
         let is_well = result.is_ok();
-        match saving.purpose {
-            Purpose::Base if matches!(result, Err(Failure::Cancelled(_))) => {
-                self.files.abandon_base();
-                self.on_aof_progress(io);
-            }
-            _ if matches!(result, Err(Failure::Cancelled(_))) => {}
-            Purpose::Rdb | Purpose::Reload => {
-                self.files.snapshot_is_stale = false;
-                self.record_save(io, saving.cut.as_ref().filter(|_| is_well).map(|cut| cut.changes), took_s);
-            }
-            Purpose::Base => {
-                if !is_well {
-                    self.files.abandon_base();
-                    if self.files.moving.take().is_some() {
-                        self.fail_log_waits(io);
-                    }
-                }
-                let stats = &mut self.files.stats;
-                stats.last_rewrite = Some((is_well, took_s));
-                stats.rewrites += 1;
-                stats.rewrite_failures = if is_well { 0 } else { stats.rewrite_failures + 1 };
-                self.files.rewrite_retry = Retry::after_rewrite(now_s, stats.rewrite_failures);
-                self.on_aof_progress(io);
-                if !is_well {
-                    self.on_final_base_failed(io);
-                }
-            }
+        self.files.record_outcome(io, &self.env, &mut self.primary, &saving, &result);
+        if saving.purpose == Purpose::Base && matches!(result, Err(Failure::Broken(_))) {
+            self.on_final_base_failed(io);
         }
         if self.files.rewrites_only {
             self.stop_aof(io, "the rewrite is over");
-            self.publish_disk_errors(io);
-            self.on_aof_progress(io);
+            self.files.publish_disk_errors(io, &self.env);
+            self.files.on_aof_progress(io, &self.env, &mut self.primary);
         }
         let error = || Error::concat(&[b"ERR ", result.as_ref().err().map_or("", Failure::text).as_bytes()]);
         let now_ms = self.primary.now_ms();
         self.primary.machine.end_saving(now_ms);
         self.run_primary_actions(io);
-        if saving.purpose == Purpose::Rdb && self.shutdown.as_ref().is_some_and(|ending| ending.saves) {
+        if saving.purpose == Purpose::Rdb && self.shutdown.awaits_final_snapshot() {
             return self.on_final_snapshot(io, &result);
         }
         for answer in saving.answers {
             match is_well {
-                true if saving.purpose == Purpose::Reload => self.reload(io, saving.path.clone(), answer),
+                true if saving.purpose == Purpose::Reload => {
+                    self.restore(io, StartupFiles::of_snapshot(saving.path.clone()), Some(answer))
+                }
                 true => answer.send(io, Ok(())),
                 false => answer.send(io, Err(error())),
             }
@@ -383,20 +419,5 @@ impl Replication {
         if !matches!(result, Err(Failure::Cancelled(_))) {
             self.start_scheduled_save(io);
         }
-    }
-
-    /// Records an attempt to write `dump.rdb`. `changes` is the change count that the file includes, or `None` on
-    /// failure.
-    pub(super) fn record_save(&mut self, io: &mut ShardIo, changes: Option<u64>, took_s: u64) {
-        let now_s = clock::unix_ms() / 1000;
-        self.files.stats.last_save = Some((changes.is_some(), took_s));
-        if let Some(changes) = changes {
-            self.files.stats.saves += 1;
-            self.shared.saved_changes.fetch_max(changes, Ordering::Relaxed);
-            self.shared.last_save_s.store(now_s, Ordering::Relaxed);
-        } else {
-            self.files.save_retry = Retry::after_save(now_s);
-        }
-        self.publish_disk_errors(io);
     }
 }

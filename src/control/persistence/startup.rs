@@ -30,6 +30,12 @@ pub struct StartupFiles {
 }
 
 impl StartupFiles {
+    /// The snapshot that DEBUG RELOAD has just saved.
+    pub(super) fn of_snapshot(path: PathBuf) -> StartupFiles {
+        let len = fs::metadata(&path).map_or(0, |file| file.len());
+        StartupFiles { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..StartupFiles::default() }
+    }
+
     pub fn has_data(&self) -> bool {
         !self.parts.is_empty()
     }

@@ -1,9 +1,9 @@
 //! The replication status for INFO, ROLE, CLIENT LIST and WAIT.
 //!
-//! `describe_primary` in `primary/io.rs` and `describe_replica` in `replica/io.rs` fill in the fields. This module
+//! `PrimarySide::describe` and `ReplicaSide::describe` fill in the fields. This module
 //! makes the counters relative to CONFIG RESETSTAT and derives rates.
 
-use crate::control::Replication;
+use crate::control::ControlExecutor;
 use crate::observe::replication::{Counters, Status};
 use crate::observe::stats::Rate;
 
@@ -46,7 +46,7 @@ impl Stats {
     }
 }
 
-impl Replication {
+impl ControlExecutor {
     /// Returns the replication status for INFO and other commands.
     pub fn status(&self) -> Status {
         let mut status = self.raw_status();
@@ -62,11 +62,11 @@ impl Replication {
     /// Returns the status with lifetime counters and without the cluster's fields.
     pub(in crate::control) fn raw_status(&self) -> Status {
         let mut status = Status::default();
-        self.describe_primary(&mut status);
-        self.describe_replica(&mut status);
+        self.primary.describe(&mut status);
+        self.replica.describe(&mut status);
         status.files = self.files.stats(self.primary.machine.stream());
         status.loading = self.files.loading().or(status.loading);
-        status.shutdown_in = self.shutdown_in();
+        status.shutdown_in = self.shutdown.time_left();
         status
     }
 
@@ -87,18 +87,18 @@ mod tests {
 
     #[test]
     fn counts_from_the_last_reset_on() {
-        let mut figures = Stats::default();
+        let mut stats = Stats::default();
         let mut counters = Counters { sync_full: 3, input_bytes: 1000, ..Counters::default() };
-        figures.sample(0, &counters);
-        figures.reset(&counters);
+        stats.sample(0, &counters);
+        stats.reset(&counters);
         counters.sync_full += 1;
         counters.input_bytes += 500;
         for second in 1..=16 {
-            figures.sample(second * 1_000_000, &counters);
+            stats.sample(second * 1_000_000, &counters);
             counters.input_bytes += 500;
         }
         let mut shown = counters;
-        figures.show(&mut shown);
+        stats.show(&mut shown);
         assert_eq!((shown.sync_full, shown.input_bytes, shown.input_rate), (1, 17 * 500, 500));
     }
 }

@@ -8,10 +8,11 @@ use crate::cluster::migration::requests::{self, Move, write_with_ranges};
 use crate::cluster::migration::{Direction, Feed, Input, Intake, Job, Timeouts, status};
 use crate::commands::options::int;
 use crate::commands::{Error, Outcome};
-use crate::control::Replication;
+use crate::config::Config;
+use crate::control::Env;
+use crate::control::cluster::ClusterSide;
 use crate::control::replication::replica::stream::Stream;
 use crate::resp::{Args, Out, Proto, Writer};
-use crate::shard::mesh::tasks::build_reply;
 use crate::shard::{Handover, ShardIo};
 use crate::slots::{SlotSet, Topology};
 
@@ -51,129 +52,129 @@ impl Migrations {
         }
         count
     }
-}
 
-impl Replication {
-    pub(super) fn migration_command(
+    /// Executes a migration subcommand of CLUSTER or DEBUG. The tasks must have been driven just before.
+    pub(super) fn command(
         &mut self,
         io: &mut ShardIo,
+        env: &Env,
+        mut cluster: Option<&mut ClusterSide>,
         name: &str,
         args: &Args<'_>,
-        proto: Proto,
-    ) -> Result<Out, Error> {
-        self.drive_migrations(io);
-        build_reply(proto, |out| {
-            let migrations = &mut self.migrations;
-            match name {
-                "migration" => return self.redis_migration_command(io, args, out),
-                "getslotmigrations" => {
-                    out.array(migrations.jobs().count());
-                    migrations.jobs().for_each(|(job, unsent_bytes)| status::write_migration(out, job, unsent_bytes));
-                    return Ok(());
-                }
-                "migrateslots" => {
-                    let moves =
-                        requests::migrate_slots(args, &migrations.topology, &migrations.slots(Direction::Export))?;
-                    moves.into_iter().for_each(|wanted| self.begin_export(io, wanted));
-                }
-                "cancelslotmigrations" if migrations.slots(Direction::Export).is_empty() => {
-                    return Err(Error::text("ERR No migrations ongoing"));
-                }
-                "cancelslotmigrations" => drop(migrations.cancel(|job| job.direction == Direction::Export)),
-                // DEBUG SLOTMIGRATION
-                _ if args.len() == 4 && args.is(2, "prevent-pause") => {
-                    migrations.prevents_pause = int(args.get(3))? != 0
-                }
-                _ if args.len() == 4 && args.is(2, "prevent-failover") => {
-                    migrations.prevents_failover = int(args.get(3))? != 0
-                }
-                _ => return Err(Error::subcommand_syntax(args)),
+        out: &mut Writer<'_>,
+    ) -> Outcome {
+        match name {
+            "migration" => return self.redis_migration_command(io, &env.config, args, out),
+            "getslotmigrations" => {
+                out.array(self.jobs().count());
+                self.jobs().for_each(|(job, unsent_bytes)| status::write_migration(out, job, unsent_bytes));
+                return Ok(());
             }
-            out.ok();
-            Ok(())
-        })
+            "migrateslots" => {
+                let moves = requests::migrate_slots(args, &self.topology, &self.slots(Direction::Export))?;
+                for wanted in moves {
+                    if let Some(cluster) = &mut cluster {
+                        cluster.send_event(crate::cluster::Event::Exporting(&wanted.slots));
+                    }
+                    self.begin_export(io, env, wanted);
+                }
+            }
+            "cancelslotmigrations" if self.slots(Direction::Export).is_empty() => {
+                return Err(Error::text("ERR No migrations ongoing"));
+            }
+            "cancelslotmigrations" => drop(self.cancel(|job| job.direction == Direction::Export)),
+            // DEBUG SLOTMIGRATION
+            _ if args.len() == 4 && args.is(2, "prevent-pause") => self.prevents_pause = int(args.get(3))? != 0,
+            _ if args.len() == 4 && args.is(2, "prevent-failover") => self.prevents_failover = int(args.get(3))? != 0,
+            _ => return Err(Error::subcommand_syntax(args)),
+        }
+        out.ok();
+        Ok(())
     }
 
     /// Executes CLUSTER MIGRATION IMPORT, STATUS or CANCEL.
-    fn redis_migration_command(&mut self, io: &mut ShardIo, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    fn redis_migration_command(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        args: &Args<'_>,
+        out: &mut Writer<'_>,
+    ) -> Outcome {
         let selected =
             || requests::selection(args).map(|id| move |job: &Job| id.is_none_or(|id| id == job.id.as_bytes()));
         if args.is(2, "import") {
-            let wanted = requests::import(args, &self.migrations.topology, &self.migrations.slots(Direction::Import))?;
-            let (job, mut link) = self.connect_job(io, Direction::Import, wanted);
+            let wanted = requests::import(args, &self.topology, &self.slots(Direction::Import))?;
+            let (job, mut link) = self.connect_job(io, config, Direction::Import, wanted);
             write_with_ranges(&mut link.unsent, &["CLUSTER", "MIGRATESLOTS"], &job.slots, &["NODE", &job.target]);
             out.bulk_str(&job.id);
-            self.migrations.withdrawn.retain(|(slots, _)| *slots != job.slots);
-            self.migrations.add(job, link, Side::Invitation);
+            self.withdrawn.retain(|(slots, _)| *slots != job.slots);
+            self.add(job, link, Side::Invitation);
         } else if args.is(2, "status") {
             let is_selected = selected()?;
-            let jobs: Vec<&Job> = self.migrations.jobs().map(|(job, _)| job).filter(|job| is_selected(job)).collect();
+            let jobs: Vec<&Job> = self.jobs().map(|(job, _)| job).filter(|job| is_selected(job)).collect();
             out.array(jobs.len());
             jobs.iter().for_each(|job| status::write_task(out, job));
         } else if args.is(2, "cancel") {
-            out.int(self.migrations.cancel(selected()?));
+            out.int(self.cancel(selected()?));
         } else {
             return Err(Error::text("ERR unknown argument"));
         }
         Ok(())
     }
 
-    fn new_job(&self, direction: Direction, name: String, Move { slots, peer }: Move) -> Job {
+    fn new_job(&self, config: &Config, direction: Direction, name: String, Move { slots, peer }: Move) -> Job {
         let nodes = if direction == Direction::Export { [Topology::MYSELF, peer] } else { [peer, Topology::MYSELF] };
-        let nodes = nodes.map(|node| self.migrations.topology.nodes[usize::from(node)].id.as_str());
-        Job::new(direction, name, slots, nodes, Timeouts::of(&self.config), self.migrations.now_ms())
+        let nodes = nodes.map(|node| self.topology.nodes[usize::from(node)].id.as_str());
+        Job::new(direction, name, slots, nodes, Timeouts::of(config), self.now_ms())
     }
 
-    fn connect_job(&mut self, io: &mut ShardIo, direction: Direction, wanted: Move) -> (Job, Link) {
-        let Migrations { links, topology, .. } = &mut self.migrations;
-        let link = Link::open(links, io, &topology.nodes[usize::from(wanted.peer)], &self.config);
-        (self.new_job(direction, random_hex(), wanted), link)
+    fn connect_job(&mut self, io: &mut ShardIo, config: &Config, direction: Direction, wanted: Move) -> (Job, Link) {
+        let Migrations { links, topology, .. } = self;
+        let link = Link::open(links, io, &topology.nodes[usize::from(wanted.peer)], config);
+        (self.new_job(config, direction, random_hex(), wanted), link)
     }
 
-    fn begin_export(&mut self, io: &mut ShardIo, wanted: Move) {
-        if let Some(cluster) = &mut self.cluster {
-            cluster.send_event(crate::cluster::Event::Exporting(&wanted.slots));
-        }
-        let (job, mut link) = self.connect_job(io, Direction::Export, wanted);
+    fn begin_export(&mut self, io: &mut ShardIo, env: &Env, wanted: Move) {
+        let (job, mut link) = self.connect_job(io, &env.config, Direction::Export, wanted);
         let words = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", &job.source, "NAME", &job.name];
         write_with_ranges(&mut link.unsent, &words, &job.slots, &[]);
-        let feed = Feed::new(job.slots.clone(), self.commands.clone(), self.shared.sequencer.next());
-        self.migrations.add(job, link, Side::Export(Box::new(Export { feed, repairs_since_ms: None })));
+        let feed = Feed::new(job.slots.clone(), env.commands.clone(), env.shared.sequencer.next());
+        self.add(job, link, Side::Export(Box::new(Export { feed, repairs_since_ms: None })));
     }
 
-    /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH.
-    pub(in crate::control) fn accept_import(&mut self, io: &mut ShardIo, handover: Handover) {
-        self.drive_migrations(io);
+    /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH. The tasks must have been driven just
+    /// before.
+    pub fn accept_import(&mut self, io: &mut ShardIo, env: &Env, handover: Handover) {
         let socket = io.attach(handover.connection);
-        let mut job = match self.job_to_establish(io, &handover.request.args()) {
+        let mut job = match self.job_to_establish(io, &env.config, &handover.request.args()) {
             Ok(job) => job,
             Err(error) => {
                 let mut out = Out::default();
                 Writer::new(&mut out, Proto::Resp2).error(error.message());
                 io.send(socket, out);
-                return self.migrations.refused.push(socket);
+                return self.refused.push(socket);
             }
         };
-        job.handle(Input::Established, self.migrations.now_ms());
+        job.handle(Input::Established, self.now_ms());
         let mut stream = Stream::new(0, 0);
-        stream.set_databases(u16::try_from(self.config.databases).unwrap_or(u16::MAX));
+        stream.set_databases(u16::try_from(env.config.databases).unwrap_or(u16::MAX));
         stream.feed(&handover.rest);
-        let intake = Intake::new(self.commands.clone(), job.slots.clone(), io.shards());
-        self.migrations.add(job, Link::accepted(socket), Side::Import(Box::new(Import { stream, intake, word: None })));
-        self.migrations.hidden_is_outdated = true;
+        let intake = Intake::new(env.commands.clone(), job.slots.clone(), io.shards());
+        self.add(job, Link::accepted(socket), Side::Import(Box::new(Import { stream, intake, word: None })));
+        self.hidden_is_outdated = true;
     }
 
     /// Returns the job that invited this source, or a new job.
-    fn job_to_establish(&mut self, io: &mut ShardIo, args: &Args<'_>) -> Result<Job, Error> {
-        let now_ms = self.migrations.now_ms();
-        let Migrations { tasks, links, topology, hidden, withdrawn, .. } = &mut self.migrations;
+    fn job_to_establish(&mut self, io: &mut ShardIo, config: &Config, args: &Args<'_>) -> Result<Job, Error> {
+        let now_ms = self.now_ms();
+        let Migrations { tasks, links, topology, hidden, withdrawn, .. } = self;
         let (name, wanted) = requests::establish(args, topology, |slot| hidden.contains(slot))?;
         if withdrawn.extract_if(.., |(slots, _)| *slots == wanted.slots).any(|(_, until_ms)| until_ms > now_ms) {
             return Err(Error::text("ERR The import was cancelled on the target"));
         }
         let has_invited = |task: &Task| matches!(task.side, Side::Invitation) && task.job.slots == wanted.slots;
         let Some(at) = tasks.iter().position(has_invited) else {
-            return Ok(self.new_job(Direction::Import, name, wanted));
+            return Ok(self.new_job(config, Direction::Import, name, wanted));
         };
         let Task { mut job, mut link, .. } = tasks.remove(at);
         link.close(links, io);

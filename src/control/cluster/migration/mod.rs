@@ -10,6 +10,7 @@
 //! - Slots do not move between shards during an import.
 
 mod commands;
+mod inherited;
 mod link;
 mod task;
 
@@ -18,16 +19,18 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tracing::warn;
-
+use super::ClusterSide;
 use crate::base::clock;
 use crate::cluster::migration::{FLUSHED, Inherited, Input, Job, Timeouts};
 use crate::cluster::{self, Drain};
-use crate::control::Replication;
+use crate::config::Config;
+use crate::control::ControlExecutor;
+use crate::control::barriers::Barriers;
 use crate::journal::log::LogBatch;
 use crate::net::Links;
 use crate::runtime::{Event, SocketId};
 use crate::shard::barrier::BarrierWork;
+use crate::shard::mesh::tasks::build_reply;
 use crate::shard::migration::{MigrationOrder, Report};
 use crate::shard::orders::Order;
 use crate::shard::{Hold, Message, ShardIo};
@@ -59,6 +62,8 @@ enum Switch {
 }
 
 pub struct Migrations {
+    /// Outside cluster mode, slot notes in the primary's stream are ignored.
+    is_in_cluster: bool,
     /// The running migrations, oldest first. No two share a slot, which bounds their number.
     tasks: Vec<Task>,
     last_task: u64,
@@ -89,9 +94,10 @@ pub struct Migrations {
     began: (u64, Instant),
 }
 
-impl Default for Migrations {
-    fn default() -> Migrations {
+impl Migrations {
+    pub fn new(is_in_cluster: bool) -> Migrations {
         Migrations {
+            is_in_cluster,
             tasks: Vec::new(),
             last_task: INHERITED,
             ended: VecDeque::new(),
@@ -112,9 +118,7 @@ impl Default for Migrations {
             began: (clock::unix_ms(), Instant::now()),
         }
     }
-}
 
-impl Migrations {
     fn now_ms(&self) -> u64 {
         self.began.0 + self.began.1.elapsed().as_millis() as u64
     }
@@ -157,14 +161,154 @@ impl Migrations {
         self.done.push(task);
         io.tick_again();
     }
+
+    /// Handles events of the migration sockets, and returns all other events.
+    pub fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
+        let event = self.links.on_event(io, event)?;
+        let Some(socket) = event.socket() else { return Some(event) };
+        if let Some(at) = self.refused.iter().position(|refused| *refused == socket) {
+            io.close(self.refused.swap_remove(at));
+            return None;
+        }
+        let Some(at) = self.tasks.iter().position(|task| task.link.socket == Some(socket)) else {
+            return Some(event);
+        };
+        let now_ms = self.now_ms();
+        self.tasks[at].on_event(io, event, now_ms);
+        None
+    }
+
+    /// Runs the migration timers, ten times per second. Returns whether there are tasks to drive.
+    pub fn on_timer(&mut self, io: &mut ShardIo, config: &Config, cluster: Option<&mut ClusterSide>) -> bool {
+        self.ended.truncate(config.cluster_slot_migration_log_max_len as usize);
+        if self.tasks.is_empty() {
+            return false;
+        }
+        let cluster_is_down = !cluster.is_some_and(|cluster| self.follow_topology(cluster)) || self.topology.is_down;
+        let now_ms = self.now_ms();
+        self.links.check_timeouts(io, Instant::now());
+        for task in &mut self.tasks {
+            task.job.timeouts = Timeouts::of(config);
+            task.job.handle(Input::Tick { cluster_is_down }, now_ms);
+        }
+        true
+    }
+
+    /// Takes back the `tasks` that have been driven, retires those that have ended, and adjusts the hidden slots, the
+    /// write pause and the journal to the rest.
+    fn settle(&mut self, io: &mut ShardIo, barriers: &mut Barriers, mut tasks: Vec<Task>) {
+        for task in tasks.extract_if(.., |task| task.job.has_ended()) {
+            self.ended.push_front(task.job);
+            self.hidden_is_outdated = true;
+        }
+        let logs = tasks.iter().any(|task| matches!(task.side, Side::Export(_)));
+        let hold = tasks.iter().any(Task::pauses_writes);
+        self.tasks = tasks;
+        self.hide_importing(io);
+        let pause = BarrierWork::HoldWrites { why: Hold::Migration, hold };
+        self.set_switch(io, barriers, |all| &mut all.pause, hold, pause);
+        self.set_switch(io, barriers, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
+    }
+
+    /// Aborts the jobs that a failover or a shutdown makes unsafe.
+    fn follow_failovers(&mut self, cluster: &mut ClusterSide, is_shutting_down: bool) {
+        let interruptions = cluster.machine.take_interruptions();
+        if self.tasks.is_empty() {
+            return;
+        }
+        let (now_ms, tasks) = (self.now_ms(), &mut self.tasks);
+        for interruption in interruptions {
+            tasks.iter_mut().for_each(|task| task.job.handle(Input::Interrupted(&interruption), now_ms));
+        }
+        if cluster.machine.is_failing_over() || is_shutting_down {
+            tasks.iter_mut().for_each(|task| task.job.handle(Input::SteppingDown, now_ms));
+        }
+    }
+
+    /// Lets a planned failover continue once the migrations and removals that it waits for have ended.
+    fn drain_for_failover(&mut self, io: &mut ShardIo, cluster: &mut ClusterSide) {
+        let drain = cluster.machine.wanted_drain();
+        let is_delayed = |drain: &Drain| self.tasks.iter().any(|task| task.job.delays(*drain));
+        let drain = drain.filter(|drain| !is_delayed(drain) && self.jobs_are_current(cluster));
+        match (drain, self.removals) {
+            (None, Removals::Finished) => self.removals = Removals::Unknown,
+            (None, _) | (Some(Drain::Removals), Removals::Requested) => {}
+            (Some(Drain::Removals), Removals::Unknown) => {
+                self.removals = Removals::Requested;
+                // An empty purge completes after all earlier removals.
+                self.purge(io, DRAIN, std::iter::empty());
+            }
+            (Some(Drain::HandOvers), _) | (Some(Drain::Removals), Removals::Finished) => {
+                cluster.send_event(cluster::Event::Drained);
+                io.tick_again();
+            }
+        }
+    }
+
+    /// Passes a changed topology to the jobs. Returns whether they have the state machine's current topology.
+    fn follow_topology(&mut self, cluster: &mut ClusterSide) -> bool {
+        cluster.note_changes();
+        let Some(topology) = cluster.settled_topology() else { return false };
+        if !Arc::ptr_eq(topology, &self.topology) {
+            let now_ms = self.now_ms();
+            self.tasks.iter_mut().for_each(|task| task.job.handle(Input::Topology(topology), now_ms));
+            self.topology = topology.clone();
+            self.hidden_is_outdated = true;
+        }
+        true
+    }
+
+    fn set_switch(
+        &mut self,
+        io: &mut ShardIo,
+        barriers: &mut Barriers,
+        switch: fn(&mut Migrations) -> &mut Switch,
+        on: bool,
+        work: BarrierWork,
+    ) {
+        let state = switch(self);
+        if matches!((*state, on), (Switch::Off, true) | (Switch::On(_), false)) {
+            *state = Switch::Turning;
+            let after = move |executor: &mut ControlExecutor, _: &mut ShardIo, number| {
+                *switch(&mut executor.migrations) = if on { Switch::On(number) } else { Switch::Off };
+            };
+            barriers.request(io, work, Box::new(after));
+        }
+    }
+
+    fn hide_importing(&mut self, io: &mut ShardIo) {
+        let Migrations { tasks, topology, inherited, purging, hidden, hidden_is_outdated, .. } = self;
+        if !mem::take(hidden_is_outdated) {
+            return;
+        }
+        let own = tasks.iter().filter(|task| task.job.hides_keys()).map(|task| &task.job.slots);
+        let slots = own.chain(purging.as_ref()).flat_map(SlotSet::iter).chain(inherited.slots());
+        let owner = topology.primary.unwrap_or(Topology::MYSELF);
+        let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(owner)).collect();
+        if slots != *hidden {
+            (0..io.shards()).for_each(|shard| order(io, shard, MigrationOrder::Hide(slots.clone())));
+            *hidden = slots;
+        }
+    }
+
+    /// Starts removing the keys of those `slots` that this node does not own. Returns those slots.
+    fn purge(&self, io: &mut ShardIo, task: u64, slots: impl Iterator<Item = u16>) -> SlotSet {
+        let topology = &self.topology;
+        let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(Topology::MYSELF)).collect();
+        order(io, 0, MigrationOrder::Purge { task, slots: slots.clone() });
+        slots
+    }
 }
 
-impl Replication {
+impl ControlExecutor {
     pub(in crate::control) fn on_migration_report(&mut self, io: &mut ShardIo, report: Report) {
         let (now_ms, migrations) = (self.migrations.now_ms(), &mut self.migrations);
         match report {
             Report::Command { name, args, proto, answer } => {
-                let reply = self.migration_command(io, name, &args.args(), proto);
+                self.drive_migrations(io);
+                let cluster = self.cluster.as_deref_mut();
+                let reply =
+                    build_reply(proto, |out| self.migrations.command(io, &self.env, cluster, name, &args.args(), out));
                 answer.send(io, reply);
             }
             Report::Purged { task: INHERITED } => (migrations.purging, migrations.hidden_is_outdated) = (None, true),
@@ -192,221 +336,26 @@ impl Replication {
         }
     }
 
-    /// Handles events of the migration sockets, and returns all other events.
-    pub(in crate::control) fn on_migration_event<'a>(
-        &mut self,
-        io: &mut ShardIo,
-        event: Event<'a>,
-    ) -> Option<Event<'a>> {
-        let migrations = &mut self.migrations;
-        let event = migrations.links.on_event(io, event)?;
-        let Some(socket) = event.socket() else { return Some(event) };
-        if let Some(at) = migrations.refused.iter().position(|refused| *refused == socket) {
-            io.close(migrations.refused.swap_remove(at));
-            return None;
-        }
-        let Some(at) = migrations.tasks.iter().position(|task| task.link.socket == Some(socket)) else {
-            return Some(event);
-        };
-        let now_ms = migrations.now_ms();
-        migrations.tasks[at].on_event(io, event, now_ms);
-        None
-    }
-
-    /// Runs the migration timers. Called ten times per second.
-    pub(in crate::control) fn tend_migrations(&mut self, io: &mut ShardIo) {
-        self.migrations.ended.truncate(self.config.cluster_slot_migration_log_max_len as usize);
-        if self.migrations.tasks.is_empty() {
-            return;
-        }
-        let cluster_is_down = !self.follow_topology() || self.migrations.topology.is_down;
-        let now_ms = self.migrations.now_ms();
-        self.migrations.links.check_timeouts(io, Instant::now());
-        for task in &mut self.migrations.tasks {
-            task.job.timeouts = Timeouts::of(&self.config);
-            task.job.handle(Input::Tick { cluster_is_down }, now_ms);
-        }
-        self.drive_migrations(io);
-    }
-
     /// Advances all migrations. Called at the end of each tick.
     pub(in crate::control) fn drive_migrations(&mut self, io: &mut ShardIo) {
-        self.read_slot_notes();
-        if self.cluster.is_none() {
-            return;
+        self.migrations.read_slot_notes(&mut self.replica);
+        let Some(cluster) = &mut self.cluster else { return };
+        self.migrations.follow_topology(cluster);
+        self.migrations.follow_failovers(cluster, self.shutdown.is_pending());
+        if !self.files.is_restoring() && !self.roles.is_replica(&self.replica) && !self.roles.is_changing() {
+            self.migrations.purge_inherited(io, cluster);
         }
-        self.follow_topology();
-        self.follow_failovers();
-        self.purge_inherited(io);
         // Hide the slots before any imported key arrives.
-        self.hide_importing(io);
+        self.migrations.hide_importing(io);
         let mut tasks = mem::take(&mut self.migrations.tasks);
         tasks.iter_mut().for_each(|task| self.drive_task(io, task));
-        for task in tasks.extract_if(.., |task| task.job.has_ended()) {
-            self.migrations.ended.push_front(task.job);
-            self.migrations.hidden_is_outdated = true;
+        self.migrations.settle(io, &mut self.barriers, tasks);
+        if let Some(cluster) = &mut self.cluster {
+            self.migrations.drain_for_failover(io, cluster);
         }
-        let logs = tasks.iter().any(|task| matches!(task.side, Side::Export(_)));
-        let hold = tasks.iter().any(Task::pauses_writes);
-        self.migrations.tasks = tasks;
-        self.hide_importing(io);
-        self.set_switch(io, |all| &mut all.pause, hold, BarrierWork::HoldWrites { why: Hold::Migration, hold });
-        self.set_switch(io, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
-        self.drain_for_failover(io);
-    }
-
-    /// Applies the slot notes that have been read from the primary's stream or the append-only file.
-    fn read_slot_notes(&mut self) {
-        let notes = mem::take(&mut self.replica.applier.migration_notes);
-        for note in notes.iter().filter(|_| self.cluster.is_some()) {
-            self.migrations.inherited.take_note(&note.args());
-            self.migrations.hidden_is_outdated = true;
-        }
-    }
-
-    /// Forgets the primary's unfinished removals, because the notes that end them may never arrive.
-    ///
-    /// A restarted primary, for example, does not log the end of a removal from its previous run. A removal that is
-    /// still running is announced again.
-    pub(in crate::control) fn forget_inherited_removals(&mut self) {
-        self.read_slot_notes();
-        self.migrations.inherited.take_removals();
-    }
-
-    /// Forgets the primary's imports and removals, after a full sync or a change of the replication ID.
-    pub(in crate::control) fn forget_inherited(&mut self) {
-        self.forget_inherited_removals();
-        self.migrations.inherited.forget_imports();
-        self.migrations.hidden_is_outdated = true;
-    }
-
-    /// Finishes the removals that the former primary had begun. Slots that accept writes here keep their keys.
-    ///
-    /// Must be called during the promotion, when the old stream is fully applied and all keys are still locked.
-    pub(in crate::control) fn resume_inherited_removals(&mut self, io: &mut ShardIo) {
-        self.read_slot_notes();
-        let slots = self.migrations.inherited.take_removals();
-        let Some(cluster) = self.cluster.as_ref().filter(|_| !slots.is_empty()) else { return };
-        let topology = cluster.machine.topology();
-        let is_foreign = |slot: &u16| topology.owner(*slot).is_some_and(|owner| owner != Topology::MYSELF);
-        let slots: SlotSet =
-            slots.iter().filter(is_foreign).filter(|slot| !topology.importing.contains_key(slot)).collect();
-        self.order_all(io, || Order::DropSlots(slots.clone()));
-    }
-
-    /// Aborts the jobs that a failover or a shutdown makes unsafe.
-    fn follow_failovers(&mut self) {
-        let Some(cluster) = &mut self.cluster else { return };
-        let interruptions = cluster.machine.take_interruptions();
-        if self.migrations.tasks.is_empty() {
-            return;
-        }
-        let (now_ms, tasks) = (self.migrations.now_ms(), &mut self.migrations.tasks);
-        for interruption in interruptions {
-            tasks.iter_mut().for_each(|task| task.job.handle(Input::Interrupted(&interruption), now_ms));
-        }
-        if cluster.machine.is_failing_over() || self.shutdown.is_some() {
-            tasks.iter_mut().for_each(|task| task.job.handle(Input::SteppingDown, now_ms));
-        }
-    }
-
-    /// Lets a planned failover continue once the migrations and removals that it waits for have ended.
-    fn drain_for_failover(&mut self, io: &mut ShardIo) {
-        let drain = self.cluster.as_ref().and_then(|cluster| cluster.machine.wanted_drain());
-        let is_delayed = |drain: &Drain| self.migrations.tasks.iter().any(|task| task.job.delays(*drain));
-        let drain = drain.filter(|drain| !is_delayed(drain) && self.jobs_are_current());
-        match (drain, self.migrations.removals) {
-            (None, Removals::Finished) => self.migrations.removals = Removals::Unknown,
-            (None, _) | (Some(Drain::Removals), Removals::Requested) => {}
-            (Some(Drain::Removals), Removals::Unknown) => {
-                self.migrations.removals = Removals::Requested;
-                // An empty purge completes after all earlier removals.
-                self.purge(io, DRAIN, std::iter::empty());
-            }
-            (Some(Drain::HandOvers), _) | (Some(Drain::Removals), Removals::Finished) => {
-                if let Some(cluster) = &mut self.cluster {
-                    cluster.send_event(cluster::Event::Drained);
-                    io.tick_again();
-                }
-            }
-        }
-    }
-
-    /// Passes a changed topology to the jobs. Returns whether they have the state machine's current topology.
-    fn follow_topology(&mut self) -> bool {
-        let Some(cluster) = &mut self.cluster else { return false };
-        cluster.note_changes();
-        let Some(topology) = cluster.settled_topology() else { return false };
-        let migrations = &mut self.migrations;
-        if !Arc::ptr_eq(topology, &migrations.topology) {
-            let now_ms = migrations.now_ms();
-            migrations.tasks.iter_mut().for_each(|task| task.job.handle(Input::Topology(topology), now_ms));
-            migrations.topology = topology.clone();
-            migrations.hidden_is_outdated = true;
-        }
-        true
-    }
-
-    fn set_switch(
-        &mut self,
-        io: &mut ShardIo,
-        switch: fn(&mut Migrations) -> &mut Switch,
-        on: bool,
-        work: BarrierWork,
-    ) {
-        let state = switch(&mut self.migrations);
-        if matches!((*state, on), (Switch::Off, true) | (Switch::On(_), false)) {
-            *state = Switch::Turning;
-            let after = move |replication: &mut Replication, _: &mut ShardIo, number| {
-                *switch(&mut replication.migrations) = if on { Switch::On(number) } else { Switch::Off };
-            };
-            self.barrier(io, work, Box::new(after));
-        }
-    }
-
-    fn hide_importing(&mut self, io: &mut ShardIo) {
-        let Migrations { tasks, topology, inherited, purging, hidden, hidden_is_outdated, .. } = &mut self.migrations;
-        if !mem::take(hidden_is_outdated) {
-            return;
-        }
-        let own = tasks.iter().filter(|task| task.job.hides_keys()).map(|task| &task.job.slots);
-        let slots = own.chain(purging.as_ref()).flat_map(SlotSet::iter).chain(inherited.slots());
-        let shard = topology.primary.unwrap_or(Topology::MYSELF);
-        let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(shard)).collect();
-        if slots != *hidden {
-            (0..io.shards()).for_each(|core| order(io, core, MigrationOrder::Hide(slots.clone())));
-            *hidden = slots;
-        }
-    }
-
-    /// On a node that has become a primary, removes the keys of inherited imports, which can never complete.
-    fn purge_inherited(&mut self, io: &mut ShardIo) {
-        let Migrations { inherited, purging, topology, .. } = &self.migrations;
-        if inherited.is_empty() || purging.is_some() || topology.primary.is_some() {
-            return;
-        }
-        if self.is_restoring() || self.target().is_some() || self.changes.is_some() || !self.follow_topology() {
-            return;
-        }
-        let inherited = mem::take(&mut self.migrations.inherited);
-        // Keep slots that are being imported key by key. Keys that MIGRATE has moved exist nowhere else.
-        let manual_imports = &self.migrations.topology.importing;
-        let slots = self.purge(io, INHERITED, inherited.slots().filter(|slot| !manual_imports.contains_key(slot)));
-        if !slots.is_empty() {
-            warn!("The import of {} slots was interrupted: their keys are removed.", slots.len());
-        }
-        self.migrations.purging = Some(slots);
-    }
-
-    /// Starts removing the keys of those `slots` that this node does not own. Returns those slots.
-    fn purge(&self, io: &mut ShardIo, task: u64, slots: impl Iterator<Item = u16>) -> SlotSet {
-        let topology = &self.migrations.topology;
-        let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(Topology::MYSELF)).collect();
-        order(io, 0, MigrationOrder::Purge { task, slots: slots.clone() });
-        slots
     }
 }
 
-fn order(io: &mut ShardIo, core: usize, order: MigrationOrder) {
-    io.post(core, Message::order(Order::Migration(order)));
+fn order(io: &mut ShardIo, shard: usize, order: MigrationOrder) {
+    io.post(shard, Message::order(Order::Migration(order)));
 }

@@ -4,13 +4,17 @@ use super::link::Link;
 use super::{Switch, order};
 use crate::cluster;
 use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Step, Subcommand};
-use crate::control::Replication;
-use crate::control::replication::primary::io::Waiting;
+use crate::config::Config;
+use crate::control::ControlExecutor;
+use crate::control::cluster::{ClusterSide, Migrations};
+use crate::control::replication::primary::io::{PrimarySide, Waiting};
 use crate::control::replication::replica::apply::origin;
+use crate::control::replication::replica::io::ReplicaSide;
 use crate::control::replication::replica::stream::{Stream, Unit};
 use crate::shard::ShardIo;
 use crate::shard::control::{Durability, WaitFor};
 use crate::shard::migration::MigrationOrder;
+use crate::slots::SlotMap;
 
 /// The number of received bytes waiting for the shards at which reading from the link stops.
 const RECEIVED_BYTES: usize = 256 << 10;
@@ -62,50 +66,33 @@ impl Task {
     pub fn buffered_bytes(&self) -> usize {
         self.link.unsent.len() + if let Side::Export(export) = &self.side { export.feed.held_bytes() } else { 0 }
     }
+
+    /// Counts the pieces of awaited work that are `done`. Returns the waits that the caller must cancel.
+    fn collect_done(&mut self, done: &mut Vec<u64>, primary: &PrimarySide) -> Vec<u64> {
+        let Some((phase, pieces)) = &mut self.awaited else { return Vec::new() };
+        *pieces -= done.extract_if(.., |done| *done == self.id).count();
+        self.waits.retain(|wait| primary.is_waiting(*wait));
+        if *phase == self.job.phase() {
+            return Vec::new();
+        }
+        // The job has failed, possibly because these waits never complete.
+        *pieces -= self.waits.len();
+        std::mem::take(&mut self.waits)
+    }
 }
 
-impl Replication {
-    pub(super) fn drive_task(&mut self, io: &mut ShardIo, task: &mut Task) {
-        let now_ms = self.migrations.now_ms();
-        self.finish_awaited(io, task, now_ms);
-        self.take_steps(io, task);
-        task.link.flush(&mut self.migrations.links, io);
-        if task.job.needs_link()
-            && let Err(message) = self.send_export(io, task, now_ms).and_then(|()| self.run_import(io, task, now_ms))
-        {
-            task.job.handle(Input::Fail(message), now_ms);
-        }
-        if task.link.is_lost {
-            task.job.handle(Input::LinkLost, now_ms);
-        }
-        self.take_steps(io, task);
-        if task.link.is_lost || !task.job.needs_link() {
-            task.link.close(&mut self.migrations.links, io);
-        }
-        if task.link.flush(&mut self.migrations.links, io) {
-            // The buffer has room for more output.
-            io.tick_again();
-        }
-    }
-
+impl Migrations {
     /// Whether the jobs have seen the effect of every event sent to the cluster state machine.
-    pub(super) fn jobs_are_current(&self) -> bool {
-        let settled = self.cluster.as_ref().and_then(|cluster| cluster.settled_topology());
-        settled.is_some_and(|topology| std::sync::Arc::ptr_eq(topology, &self.migrations.topology))
+    pub(super) fn jobs_are_current(&self, cluster: &ClusterSide) -> bool {
+        cluster.settled_topology().is_some_and(|topology| std::sync::Arc::ptr_eq(topology, &self.topology))
     }
 
-    fn finish_awaited(&mut self, io: &mut ShardIo, task: &mut Task, now_ms: u64) {
-        let Some((phase, pieces)) = &mut task.awaited else { return };
-        *pieces -= self.migrations.done.extract_if(.., |done| *done == task.id).count();
-        task.waits.retain(|wait| self.is_waiting(*wait));
-        if *phase != task.job.phase() {
-            // The job has failed, possibly because these waits never complete.
-            *pieces -= task.waits.len();
-            task.waits.drain(..).for_each(|wait| self.cancel_wait(io, wait));
-        }
-        let Some(file) = self.cluster.as_ref().map(|cluster| &cluster.file) else { return };
+    /// Advances the job once all the work that it awaits is complete.
+    fn finish_awaited(&self, cluster: &ClusterSide, task: &mut Task, now_ms: u64) {
+        let Some((phase, pieces)) = &task.awaited else { return };
+        let file = &cluster.file;
         let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.is_behind();
-        if *pieces == 0 && !awaits_disk && self.jobs_are_current() {
+        if *pieces == 0 && !awaits_disk && self.jobs_are_current(cluster) {
             // After a restart without its claim, the target would remove keys that the source has already deleted.
             if let (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(error)) = (*phase, file.error()) {
                 task.job.handle(Input::Fail(format!("The cluster config file cannot be saved: {error}")), now_ms);
@@ -116,78 +103,36 @@ impl Replication {
         }
     }
 
-    fn take_steps(&mut self, io: &mut ShardIo, task: &mut Task) {
-        let is_busy =
-            task.awaited.is_some() || matches!(&task.side, Side::Import(import) if import.intake.is_running());
-        // A purge waits for all work in flight.
-        while let Some(step) =
-            task.job.steps.front().copied().filter(|step| *step != Step::Purge || !is_busy && self.jobs_are_current())
-        {
-            task.job.steps.pop_front();
-            let phase = task.job.phase();
-            match step {
-                Step::Send(word) => word.write(&mut task.link.unsent),
-                Step::Accept => task.link.unsent.extend_from_slice(b"+OK\r\n"),
-                Step::Purge => {
-                    self.purge(io, task.id, task.job.slots.iter());
-                    task.awaited = Some((phase, 1));
-                }
-                Step::Replicate { timeout_ms } => {
-                    if let (Phase::ReplicatingSnapshot, Some(cluster)) = (phase, &mut self.cluster) {
-                        // A trial write, to check that the claim can be saved later.
-                        cluster.file.mark_stale();
-                        io.tick_again();
-                    }
-                    task.waits = self.await_copies(io, task.id, timeout_ms);
-                    task.awaited = Some((phase, task.waits.len()));
-                }
-                Step::Claim => {
-                    if let Some(cluster) = &mut self.cluster {
-                        cluster.claim(&task.job.slots, cluster::node_timeout_ms(&self.config));
-                    }
-                    task.awaited = Some((phase, 0));
-                    io.tick_again();
-                }
-            }
-        }
-    }
-
-    /// Starts waiting for the replicas and the append-only file. Returns the IDs of the waits.
-    fn await_copies(&mut self, io: &mut ShardIo, task: u64, timeout_ms: Option<u64>) -> Vec<u64> {
-        let target = WaitFor::Number(self.shared.sequencer.next());
-        let timeout_ms = timeout_ms.unwrap_or(0);
-        let mut waits = vec![self.wait_for(io, None, Durability::Memory, target, timeout_ms, Waiting::Migration(task))];
-        if self.config.appendonly {
-            let on_disk = Durability::Disk { local: true };
-            waits.push(self.wait_for(io, Some(0), on_disk, target, 0, Waiting::Migration(task)));
-        }
-        waits
-    }
-
-    fn send_export(&mut self, io: &mut ShardIo, task: &mut Task, now_ms: u64) -> Result<(), String> {
+    fn send_export(
+        &self,
+        io: &mut ShardIo,
+        config: &Config,
+        replica: &ReplicaSide,
+        task: &mut Task,
+        now_ms: u64,
+    ) -> Result<(), String> {
         let Task { id, job, link, side: Side::Export(export), .. } = task else { return Ok(()) };
-        let limit = self.config.client_output_buffer_limit.replica.hard_bytes;
+        let limit = config.client_output_buffer_limit.replica.hard_bytes;
         let buffered = export.feed.held_bytes() + link.unsent.len().saturating_sub(export.feed.snapshot_allowance());
         if limit > 0 && buffered as u64 > limit {
             return Err("The target is behind by more than 'client-output-buffer-limit replica' allows".to_owned());
         }
-        if job.phase() == Phase::Establishing || !matches!(self.migrations.journal, Switch::On(_)) {
+        if job.phase() == Phase::Establishing || !matches!(self.journal, Switch::On(_)) {
             return Ok(());
         }
         let backlog = link.unsent.len();
         if let Some(wanted) = export.feed.produce(&mut link.unsent)? {
-            order(io, self.replica.applier.slots().shard_of(wanted.slot()), MigrationOrder::Read { task: *id, wanted });
+            order(io, replica.applier.slots().shard_of(wanted.slot()), MigrationOrder::Read { task: *id, wanted });
         }
         export.repairs_since_ms = export.feed.needs_pause().then(|| export.repairs_since_ms.unwrap_or(now_ms));
         if export.repairs_since_ms.is_some_and(|since_ms| now_ms - since_ms > job.timeouts.pause_ms) {
             return Err("Timed out before streaming completed".to_owned());
         }
-        let is_done = match (job.phase(), self.migrations.pause) {
+        let is_done = match (job.phase(), self.pause) {
             (Phase::Snapshotting, _) => export.feed.is_synced(),
             (Phase::WaitingToPause, _) => {
-                let max_backlog =
-                    usize::try_from(self.config.slot_migration_max_failover_repl_bytes).unwrap_or(usize::MAX);
-                backlog <= max_backlog && !self.migrations.prevents_pause
+                let max_backlog = usize::try_from(config.slot_migration_max_failover_repl_bytes).unwrap_or(usize::MAX);
+                backlog <= max_backlog && !self.prevents_pause
             }
             (Phase::Pausing, Switch::On(number)) => export.feed.has_reached(number),
             _ => false,
@@ -200,7 +145,16 @@ impl Replication {
         Ok(())
     }
 
-    fn run_import(&mut self, io: &mut ShardIo, task: &mut Task, now_ms: u64) -> Result<(), String> {
+    /// Passes received commands to the shards. `is_current` is the result of [`Self::jobs_are_current`].
+    fn run_import(
+        &self,
+        io: &mut ShardIo,
+        config: &Config,
+        replica: &ReplicaSide,
+        task: &mut Task,
+        is_current: bool,
+        now_ms: u64,
+    ) -> Result<(), String> {
         let Task { id, job, link, side: Side::Import(import), .. } = task else { return Ok(()) };
         let is_starved = loop {
             if import.intake.is_full() {
@@ -211,18 +165,18 @@ impl Replication {
                 break false;
             }
             if let Some(word) = import.word {
-                let is_prevented = word == Subcommand::FailoverGranted && self.migrations.prevents_failover;
-                if !import.intake.is_idle() || !self.jobs_are_current() || is_prevented {
+                let is_prevented = word == Subcommand::FailoverGranted && self.prevents_failover;
+                if !import.intake.is_idle() || !is_current || is_prevented {
                     break false;
                 }
                 job.handle(Input::Received(import.word.take()), now_ms);
-            } else if !self.take_unit(import, job, now_ms)? {
+            } else if !import.take_unit(job, replica.applier.slots(), now_ms)? {
                 break true;
             }
         };
         import.stream.drain(|_| {});
         post_batches(io, *id, &mut import.intake);
-        if is_starved && import.stream.pending_bytes() as u64 > self.config.client_query_buffer_limit {
+        if is_starved && import.stream.pending_bytes() as u64 > config.client_query_buffer_limit {
             return Err("The source sent a command larger than 'client-query-buffer-limit'".to_owned());
         }
         match link.socket.filter(|_| !link.is_lost) {
@@ -232,11 +186,12 @@ impl Replication {
         }
         Ok(())
     }
+}
 
+impl Import {
     /// Processes the next complete command or MULTI block. Returns whether there was one.
-    fn take_unit(&self, import: &mut Import, job: &mut Job, now_ms: u64) -> Result<bool, String> {
-        let Import { stream, intake, word } = import;
-        let slot_map = self.replica.applier.slots();
+    fn take_unit(&mut self, job: &mut Job, slot_map: &SlotMap, now_ms: u64) -> Result<bool, String> {
+        let Import { stream, intake, word } = self;
         match stream.unit().map_err(|error| format!("The source cannot be followed: {error}"))? {
             None => return Ok(false),
             Some(Unit::Nothing | Unit::GetAck) => {}
@@ -260,6 +215,87 @@ impl Replication {
     }
 }
 
+impl ControlExecutor {
+    pub(super) fn drive_task(&mut self, io: &mut ShardIo, task: &mut Task) {
+        let now_ms = self.migrations.now_ms();
+        for wait in task.collect_done(&mut self.migrations.done, &self.primary) {
+            self.cancel_wait(io, wait);
+        }
+        if let Some(cluster) = &self.cluster {
+            self.migrations.finish_awaited(cluster, task, now_ms);
+        }
+        self.take_steps(io, task);
+        task.link.flush(&mut self.migrations.links, io);
+        let is_current = self.cluster.as_ref().is_some_and(|cluster| self.migrations.jobs_are_current(cluster));
+        let (migrations, config) = (&self.migrations, &self.env.config);
+        if task.job.needs_link()
+            && let Err(message) = migrations
+                .send_export(io, config, &self.replica, task, now_ms)
+                .and_then(|()| migrations.run_import(io, config, &self.replica, task, is_current, now_ms))
+        {
+            task.job.handle(Input::Fail(message), now_ms);
+        }
+        if task.link.is_lost {
+            task.job.handle(Input::LinkLost, now_ms);
+        }
+        self.take_steps(io, task);
+        if task.link.is_lost || !task.job.needs_link() {
+            task.link.close(&mut self.migrations.links, io);
+        }
+        if task.link.flush(&mut self.migrations.links, io) {
+            // The buffer has room for more output.
+            io.tick_again();
+        }
+    }
+
+    fn take_steps(&mut self, io: &mut ShardIo, task: &mut Task) {
+        let is_busy =
+            task.awaited.is_some() || matches!(&task.side, Side::Import(import) if import.intake.is_running());
+        // A purge waits for all work in flight.
+        while let Some(cluster) = &mut self.cluster
+            && let Some(&step) = task.job.steps.front()
+            && (step != Step::Purge || !is_busy && self.migrations.jobs_are_current(cluster))
+        {
+            task.job.steps.pop_front();
+            let phase = task.job.phase();
+            match step {
+                Step::Send(word) => word.write(&mut task.link.unsent),
+                Step::Accept => task.link.unsent.extend_from_slice(b"+OK\r\n"),
+                Step::Purge => {
+                    self.migrations.purge(io, task.id, task.job.slots.iter());
+                    task.awaited = Some((phase, 1));
+                }
+                Step::Replicate { timeout_ms } => {
+                    if phase == Phase::ReplicatingSnapshot {
+                        // A trial write, to check that the claim can be saved later.
+                        cluster.file.mark_stale();
+                        io.tick_again();
+                    }
+                    task.waits = self.await_copies(io, task.id, timeout_ms);
+                    task.awaited = Some((phase, task.waits.len()));
+                }
+                Step::Claim => {
+                    cluster.claim(&task.job.slots, cluster::node_timeout_ms(&self.env.config));
+                    task.awaited = Some((phase, 0));
+                    io.tick_again();
+                }
+            }
+        }
+    }
+
+    /// Starts waiting for the replicas and the append-only file. Returns the IDs of the waits.
+    fn await_copies(&mut self, io: &mut ShardIo, task: u64, timeout_ms: Option<u64>) -> Vec<u64> {
+        let target = WaitFor::Number(self.env.shared.sequencer.next());
+        let timeout_ms = timeout_ms.unwrap_or(0);
+        let mut waits = vec![self.wait_for(io, None, Durability::Memory, target, timeout_ms, Waiting::Migration(task))];
+        if self.env.config.appendonly {
+            let on_disk = Durability::Disk { local: true };
+            waits.push(self.wait_for(io, Some(0), on_disk, target, 0, Waiting::Migration(task)));
+        }
+        waits
+    }
+}
+
 fn post_batches(io: &mut ShardIo, task: u64, intake: &mut Intake) {
-    intake.take_batches().for_each(|(core, batch)| order(io, core, MigrationOrder::Run { task, batch }));
+    intake.take_batches().for_each(|(shard, batch)| order(io, shard, MigrationOrder::Run { task, batch }));
 }

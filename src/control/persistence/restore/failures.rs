@@ -12,7 +12,8 @@ use tracing::warn;
 use super::{Restore, exit_with_error};
 use crate::base::sys::MappedFile;
 use crate::commands::clipped;
-use crate::control::Replication;
+use crate::config::Config;
+use crate::control::persistence::Files;
 use crate::control::replication::replica::apply::FollowError;
 use crate::control::replication::replica::load::LoadError;
 use crate::control::replication::replica::stream::StreamError;
@@ -90,10 +91,10 @@ impl Restore {
     }
 }
 
-impl Replication {
+impl Files {
     /// Handles the bytes after the last whole command, which ends at `whole`. Only zeros follow `end`.
-    pub(super) fn on_incomplete_end(&mut self, whole: u64, end: u64) {
-        let Some(restore) = &mut self.files.restore else { return };
+    pub(super) fn on_incomplete_end(&mut self, config: &Config, whole: u64, end: u64) {
+        let Some(restore) = &mut self.restore else { return };
         restore.refuse_malformed(whole, end);
         let place = restore.display_path();
         if !restore.parts.is_empty() {
@@ -102,7 +103,7 @@ impl Replication {
                  file: what follows cannot be relied on. Restore it from a backup."
             ));
         }
-        if !self.config.aof_load_truncated {
+        if !config.aof_load_truncated {
             exit_with_error(&format!(
                 "Unexpected end of file reading the append only file {place}: it ends in the middle of a command, at \
                  byte {whole}. You can: 1) Make a backup of your AOF file, then use 'basalt check-aof --fix' on its \
@@ -114,11 +115,12 @@ impl Replication {
         restore.torn_at = Some(whole);
     }
 
-    /// Ends the process because the next command cannot be read or is not known.
+    /// Ends the process because the next command cannot be read or is not known. `pending_bytes` have been read from
+    /// the start of that command on.
     #[cold]
-    pub(in crate::control) fn cannot_restore(&mut self, error: &FollowError) {
-        let Some(restore) = &self.files.restore else { return };
-        let at = restore.read - self.replica.stream.pending_file_bytes();
+    pub fn cannot_restore(&self, pending_bytes: u64, error: &FollowError) {
+        let Some(restore) = &self.restore else { return };
+        let at = restore.read - pending_bytes;
         match error {
             FollowError::Stream(StreamError::NoSuchDatabase) => {
                 let what = format!("at byte {at}, it selects a database beyond 'databases'");
@@ -144,7 +146,7 @@ impl Replication {
     }
 
     /// Checks the results of commands that a shard has replayed.
-    pub(in crate::control) fn check_replayed(&mut self, batch: &Batch) {
+    pub fn check_replayed(&mut self, config: &Config, batch: &Batch) {
         let mut start = 0;
         for (request, response) in batch.requests.iter().zip(&batch.responses) {
             let reply = std::mem::replace(&mut start, response.end.bytes)..response.end.bytes;
@@ -153,17 +155,17 @@ impl Replication {
                 let args = batch.args(request);
                 let words = args.iter_from(0).take(2).map(|word| clipped(word).escape_ascii().to_string());
                 let command = format!("the command '{} ...'", words.collect::<Vec<_>>().join(" "));
-                self.on_replay_error(&command, reply.strip_prefix(b"-").unwrap_or(reply));
+                self.on_replay_error(config, &command, reply.strip_prefix(b"-").unwrap_or(reply));
             }
         }
     }
 
     /// Ends the process because a command of the file has failed, unless the configuration allows skipping it.
     #[cold]
-    pub(in crate::control) fn on_replay_error(&mut self, command: &str, error: &[u8]) {
-        let Some(restore) = &mut self.files.restore else { return };
+    pub fn on_replay_error(&mut self, config: &Config, command: &str, error: &[u8]) {
+        let Some(restore) = &mut self.restore else { return };
         // A writable replica logs its primary's stream, including the commands that conflicted with local writes.
-        if self.config.aof_load_skip_failed || !self.config.replica_read_only && may_depend_on_data(error) {
+        if config.aof_load_skip_failed || !config.replica_read_only && may_depend_on_data(error) {
             restore.skipped_commands += 1;
             return;
         }

@@ -16,17 +16,22 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
 use super::startup::{StartupFiles, head};
-use super::{Replication, Saved, names};
+use super::{Files, Saved, names};
 use crate::base::random::random_hex;
+use crate::config::Config;
+use crate::control::barriers::Barriers;
 use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::control::replication::primary::io::PrimarySide;
+use crate::control::replication::replica::io::ReplicaSide;
 use crate::control::replication::replica::load::{LoadError, Loader, SnapshotPosition};
+use crate::control::{ControlExecutor, Env};
 use crate::observe::daemon::Supervisor;
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, side_files};
@@ -114,140 +119,34 @@ fn exit_with_error(message: &str) -> ! {
     std::process::exit(1);
 }
 
-impl Replication {
-    /// Starts from the files found: loads their data, or resumes an empty append-only file.
-    pub(in crate::control) fn start_from_files(&mut self, io: &mut ShardIo, mut found: StartupFiles) {
-        self.files.folder.clone_from(&self.config.dir);
-        if found.has_data() {
-            if let Some(age) = found.age() {
-                self.replica.note_age_of_files(age);
-            }
-            // Role changes wait until the data is loaded.
-            self.changes = Some(VecDeque::new());
-            return self.restore(io, found, None);
-        }
-        self.files.locks = std::mem::take(&mut found.locks);
-        if let Some(files) = found.files {
-            self.resume_aof(io, files);
-        } else {
-            self.configure_files(io);
-        }
+impl Files {
+    /// Whether a shard's message about load `id` belongs to the restore, and not to a sync.
+    pub fn is_restore(&self, id: u64) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.id == id)
     }
 
-    /// Loads the snapshot that DEBUG RELOAD has just saved.
-    pub(super) fn reload(&mut self, io: &mut ShardIo, path: PathBuf, answer: Answer<Saved>) {
-        let len = std::fs::metadata(&path).map_or(0, |file| file.len());
-        let found = StartupFiles { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..StartupFiles::default() };
-        self.restore(io, found, Some(answer));
-    }
-
-    fn restore(&mut self, io: &mut ShardIo, found: StartupFiles, reloads: Option<Answer<Saved>>) {
-        let StartupFiles { mut parts, files, locks } = found;
-        let Some(part) = parts.pop_front() else { return };
-        self.replica.next_sync += 1;
-        let total_bytes = part.len + parts.iter().map(|part| part.len).sum::<u64>();
-        self.files.restore = Some(Box::new(Restore {
-            id: self.replica.next_sync,
-            began: Instant::now(),
-            reported: Instant::now(),
-            files,
-            parts,
-            part,
-            read: 0,
-            file: None,
-            stage: Stage::Waiting,
-            total_bytes,
-            read_before: 0,
-            keys: 0,
-            started_ms: crate::base::clock::unix_ms(),
-            has_position: false,
-            torn_at: None,
-            skipped_commands: 0,
-            reloads,
-            _locks: locks,
-        }));
-        self.read_part(io);
-    }
-
-    /// Starts reading the current part.
-    fn read_part(&mut self, io: &mut ShardIo) {
-        let Some(restore) = &mut self.files.restore else { return };
-        let path = restore.part.path.clone();
-        info!("Reading {}: {} bytes", path.display(), restore.part.len);
-        let file = match File::open(&path) {
-            Ok(file) => file,
-            Err(error) => {
-                exit_with_error(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display()))
-            }
-        };
-        restore.read = 0;
-        if restore.part.kind == Kind::Rdb {
-            restore.file = Some(file);
-            let (id, flushes) = (restore.id, restore.reloads.is_some());
-            let begin = BarrierWork::BeginLoading { id, mode: Loading::Blocking, flushes };
-            return self.barrier(io, begin, Box::new(|replication, io, _| replication.read_data(io)));
-        }
-        let placed = first_position(&file).unwrap_or_else(|error| restore.unreadable(&error));
-        restore.file = Some(file);
-        let placed = placed.or_else(|| (restore.has_position && restore.part.len > 0).then(unknown_history));
-        self.read_from(io, placed);
-    }
-
-    /// Starts applying commands. `placed` is their position in the stream, if known.
-    fn read_from(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
-        let Some(restore) = &mut self.files.restore else { return };
-        let Some(file) = &restore.file else { return };
-        let end = end_without_zeros(file, restore.read, restore.part.len);
-        restore.stage = Stage::Commands { end: end.unwrap_or_else(|error| restore.unreadable(&error)) };
-        let stream = self.primary.machine.stream();
-        let database = placed.as_ref().map_or(0, |placed| placed.db);
-        if let Some(SnapshotPosition { id, offset, .. }) = placed {
-            let goes_on = restore.has_position && stream.offset() == offset;
-            restore.has_position = true;
-            self.drive_primary(
-                io,
-                if goes_on { PrimaryEvent::Continued { id, offset } } else { PrimaryEvent::NewHistory { id, offset } },
-            );
-        }
-        let offset = self.primary.machine.stream().offset();
-        self.reset_stream_to(offset, database);
-        self.replica.stream.skip_annotations();
-        self.continue_restore(io);
-    }
-
-    /// Continues loading until the shards apply backpressure.
-    pub(in crate::control) fn continue_restore(&mut self, io: &mut ShardIo) {
-        match self.files.restore.as_ref().map(|restore| &restore.stage) {
-            Some(Stage::Data(_)) => self.read_records(io),
-            Some(Stage::Loaded(loader)) if loader.is_drained() => self.install_data(io),
-            Some(&Stage::Commands { end }) => self.read_commands(io, end),
-            Some(Stage::Loaded(_) | Stage::Waiting) | None => {}
-        }
-    }
-
-    // Data
-
-    fn read_data(&mut self, io: &mut ShardIo) {
-        let databases = u16::try_from(self.config.databases).unwrap_or(u16::MAX);
-        let slots = self.replica.applier.slots().clone();
-        let mut loader = Loader::new(slots, databases, MAX_STRING_BYTES, self.config.rdbchecksum);
-        if let Some(restore) = &mut self.files.restore {
+    /// Prepares to read the RDB data of the current part, once the shards are ready for it.
+    fn begin_rdb_data(&mut self, config: &Config, replica: &ReplicaSide) {
+        let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
+        let slots = replica.applier.slots().clone();
+        let mut loader = Loader::new(slots, databases, MAX_STRING_BYTES, config.rdbchecksum);
+        if let Some(restore) = &mut self.restore {
             // As in Redis, neither a replica nor the base of an append-only file has expired keys.
-            if restore.files.is_none() && self.config.replicaof.is_none() {
+            if restore.files.is_none() && config.replicaof.is_none() {
                 loader.expired_before_ms = restore.started_ms;
             }
             restore.stage = Stage::Data(Box::new(loader));
         }
-        self.continue_restore(io);
     }
 
-    fn read_records(&mut self, io: &mut ShardIo) {
+    /// Posts RDB data to the shards until they apply backpressure. Returns whether all of it has been read.
+    fn read_records(&mut self, io: &mut ShardIo) -> bool {
         let mut buffer = vec![0; READ_BYTES];
         loop {
-            let Some(restore) = &mut self.files.restore else { return };
-            let (Stage::Data(loader), Some(file)) = (&mut restore.stage, &mut restore.file) else { return };
+            let Some(restore) = &mut self.restore else { return false };
+            let (Stage::Data(loader), Some(file)) = (&mut restore.stage, &mut restore.file) else { return false };
             if loader.is_full() {
-                return;
+                return false;
             }
             let read = match file.read(&mut buffer) {
                 Ok(read) => read,
@@ -287,41 +186,162 @@ impl Replication {
             for (shard, parcel) in ready {
                 io.post(shard, Message::order(Order::Load { id, parcel }));
             }
-            if is_past_rdb_data(&self.files.restore) {
-                return self.continue_restore(io);
+            if is_past_rdb_data(&self.restore) {
+                return true;
             }
         }
     }
 
-    /// Handles a shard's confirmation of loaded data. Returns false if `id` does not belong to this restore.
-    pub(in crate::control) fn on_restored(
-        &mut self,
-        io: &mut ShardIo,
-        id: u64,
-        bytes: usize,
-        result: &Result<(), String>,
-    ) -> bool {
-        let Some(restore) = self.files.restore.as_mut().filter(|restore| restore.id == id) else { return false };
+    /// Handles a shard's confirmation of loaded data.
+    pub fn on_parcel_loaded(&mut self, bytes: usize, result: &Result<(), String>) {
+        let Some(restore) = &mut self.restore else { return };
         if let Err(error) = result {
             exit_with_error(&format!("Fatal error loading {}: {error}", restore.display_path()));
         }
         if let Stage::Data(loader) | Stage::Loaded(loader) = &mut restore.stage {
             loader.on_parcel_loaded(bytes);
         }
-        self.continue_restore(io);
-        true
     }
 
     /// Replaces the empty data set with the loaded one.
-    fn install_data(&mut self, io: &mut ShardIo) {
-        let Some(restore) = &mut self.files.restore else { return };
+    fn install_data(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
+        let Some(restore) = &mut self.restore else { return };
         let Stage::Loaded(loader) = std::mem::replace(&mut restore.stage, Stage::Waiting) else { return };
         let id = restore.id;
         let placed = loader.position();
         restore.keys -= loader.expired;
-        self.files.stats.keys_expired = loader.expired;
-        let then = move |replication: &mut Replication, io: &mut ShardIo, _| replication.data_installed(io, placed);
-        self.barrier(io, BarrierWork::FinishLoading { id }, Box::new(then));
+        self.stats.keys_expired = loader.expired;
+        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, _| executor.data_installed(io, placed);
+        barriers.request(io, BarrierWork::FinishLoading { id }, Box::new(then));
+    }
+
+    /// Resumes appending to `files`.
+    fn resume_aof(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, files: AppendOnly<Disk>) {
+        let offset = primary.machine.stream().offset();
+        let begin = |signal| AofWriter::start(None, signal, Some(files), names(&env.config), offset);
+        let started = self.signal(io).and_then(begin);
+        match started {
+            Ok(log) => self.log = Some(log),
+            Err(error) => exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}")),
+        }
+        self.on_aof_progress(io, env, primary);
+    }
+}
+
+impl ControlExecutor {
+    /// Starts from the files found: loads their data, or resumes an empty append-only file.
+    pub(in crate::control) fn start_from_files(&mut self, io: &mut ShardIo, mut found: StartupFiles) {
+        self.files.folder.clone_from(&self.env.config.dir);
+        if found.has_data() {
+            if let Some(age) = found.age() {
+                self.replica.note_age_of_files(age);
+            }
+            // Role changes wait until the data is loaded.
+            self.roles.defer_changes();
+            return self.restore(io, found, None);
+        }
+        self.files.locks = std::mem::take(&mut found.locks);
+        if let Some(files) = found.files {
+            self.files.resume_aof(io, &self.env, &mut self.primary, files);
+        } else {
+            self.configure_files(io);
+        }
+    }
+
+    /// Starts loading `found`. `reloads` is the answer to DEBUG RELOAD.
+    pub(super) fn restore(&mut self, io: &mut ShardIo, found: StartupFiles, reloads: Option<Answer<Saved>>) {
+        let StartupFiles { mut parts, files, locks } = found;
+        let Some(part) = parts.pop_front() else { return };
+        let total_bytes = part.len + parts.iter().map(|part| part.len).sum::<u64>();
+        self.files.restore = Some(Box::new(Restore {
+            id: self.replica.next_load_id(),
+            began: Instant::now(),
+            reported: Instant::now(),
+            files,
+            parts,
+            part,
+            read: 0,
+            file: None,
+            stage: Stage::Waiting,
+            total_bytes,
+            read_before: 0,
+            keys: 0,
+            started_ms: crate::base::clock::unix_ms(),
+            has_position: false,
+            torn_at: None,
+            skipped_commands: 0,
+            reloads,
+            _locks: locks,
+        }));
+        self.read_part(io);
+    }
+
+    /// Starts reading the current part.
+    fn read_part(&mut self, io: &mut ShardIo) {
+        let Some(restore) = &mut self.files.restore else { return };
+        let path = restore.part.path.clone();
+        info!("Reading {}: {} bytes", path.display(), restore.part.len);
+        let file = match File::open(&path) {
+            Ok(file) => file,
+            Err(error) => {
+                exit_with_error(&format!("Fatal error: {} cannot be opened for reading: {error}", path.display()))
+            }
+        };
+        restore.read = 0;
+        if restore.part.kind == Kind::Rdb {
+            restore.file = Some(file);
+            let (id, flushes) = (restore.id, restore.reloads.is_some());
+            let begin = BarrierWork::BeginLoading { id, mode: Loading::Blocking, flushes };
+            let then = |executor: &mut ControlExecutor, io: &mut ShardIo, _| {
+                executor.files.begin_rdb_data(&executor.env.config, &executor.replica);
+                executor.continue_restore(io);
+            };
+            return self.barriers.request(io, begin, Box::new(then));
+        }
+        let placed = first_position(&file).unwrap_or_else(|error| restore.unreadable(&error));
+        restore.file = Some(file);
+        let placed = placed.or_else(|| (restore.has_position && restore.part.len > 0).then(unknown_history));
+        self.read_from(io, placed);
+    }
+
+    /// Starts applying commands. `placed` is their position in the stream, if known.
+    fn read_from(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
+        let Some(restore) = &mut self.files.restore else { return };
+        let Some(file) = &restore.file else { return };
+        let end = end_without_zeros(file, restore.read, restore.part.len);
+        restore.stage = Stage::Commands { end: end.unwrap_or_else(|error| restore.unreadable(&error)) };
+        let stream = self.primary.machine.stream();
+        let database = placed.as_ref().map_or(0, |placed| placed.db);
+        if let Some(SnapshotPosition { id, offset, .. }) = placed {
+            let continues = restore.has_position && stream.offset() == offset;
+            restore.has_position = true;
+            self.drive_primary(
+                io,
+                if continues {
+                    PrimaryEvent::Continued { id, offset }
+                } else {
+                    PrimaryEvent::NewHistory { id, offset }
+                },
+            );
+        }
+        let offset = self.primary.machine.stream().offset();
+        self.replica.reset_stream_to(&self.env.config, offset, database);
+        self.replica.stream.skip_annotations();
+        self.continue_restore(io);
+    }
+
+    /// Continues loading until the shards apply backpressure.
+    pub(in crate::control) fn continue_restore(&mut self, io: &mut ShardIo) {
+        match self.files.restore.as_ref().map(|restore| &restore.stage) {
+            Some(Stage::Data(_)) => {
+                if self.files.read_records(io) {
+                    self.continue_restore(io);
+                }
+            }
+            Some(Stage::Loaded(loader)) if loader.is_drained() => self.files.install_data(io, &mut self.barriers),
+            Some(&Stage::Commands { end }) => self.read_commands(io, end),
+            Some(Stage::Loaded(_) | Stage::Waiting) | None => {}
+        }
     }
 
     fn data_installed(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
@@ -337,8 +357,6 @@ impl Replication {
             self.next_part(io);
         }
     }
-
-    // Commands
 
     fn read_commands(&mut self, io: &mut ShardIo, end: u64) {
         let mut buffer = std::mem::take(&mut self.replica.scratch);
@@ -368,7 +386,7 @@ impl Replication {
         let Some(restore) = &self.files.restore else { return };
         let (whole, is_placed) = (restore.read - self.replica.stream.pending_file_bytes(), restore.has_position);
         if whole < restore.part.len {
-            self.on_incomplete_end(whole, end);
+            self.files.on_incomplete_end(&self.env.config, whole, end);
         }
         if is_placed && self.replica.stream.has_foreign_commands() {
             info!(
@@ -383,8 +401,6 @@ impl Replication {
         }
         self.next_part(io);
     }
-
-    // Completion
 
     fn next_part(&mut self, io: &mut ShardIo) {
         let Some(restore) = &mut self.files.restore else { return };
@@ -427,14 +443,15 @@ impl Replication {
             warn!("{skipped_commands} commands of the append-only file failed and were skipped.");
         }
         self.files.locks = locks;
-        let target = self.config.replicaof.clone();
+        let target = self.env.config.replicaof.clone();
         // Frees the read buffers and stops accepting annotations, which a primary does not send.
-        self.reset_stream_to(self.primary.machine.stream().offset(), self.replica.stream.database());
+        let (offset, database) = (self.primary.machine.stream().offset(), self.replica.stream.database());
+        self.replica.reset_stream_to(&self.env.config, offset, database);
         if is_placed && target.is_none() {
             // No replica has seen the writes that follow, so they start a new history.
             self.drive_primary(io, PrimaryEvent::Promoted);
         }
-        self.mark_position_known();
+        self.replica.mark_position_known();
         if let Some(mut files) = files {
             if let Some(end) = torn_at {
                 cut_torn_end(&mut files, &part.path, end);
@@ -443,45 +460,40 @@ impl Replication {
             // A primary selects a database before its first write; a replica continues its primary's stream.
             let database = if target.is_some() { self.replica.stream.database() } else { 0 };
             let head = head(history.id(), history.offset(), database);
-            // If the last part is empty or its stream position is known, a position annotation in it is enough.
-            // Otherwise start a new increment.
-            let resumed = files.resume().map_err(|error| error.to_string()).and_then(|()| {
-                let is_empty = files.parts().last().is_some_and(|part| part.len == 0);
-                let begun = if is_placed || is_empty { files.append(&[&head]) } else { files.begin_increment(&head) };
-                begun.map_err(|error| error.to_string())
-            });
-            if let Err(error) = resumed {
-                exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}"));
-            }
-            self.resume_aof(io, files);
+            reopen(&mut files, &head, is_placed);
+            self.files.resume_aof(io, &self.env, &mut self.primary, files);
         }
-        let logs = self.files.log.is_some() || self.config.appendonly || is_placed;
-        let then = move |replication: &mut Replication, io: &mut ShardIo, number| {
-            replication.shared.saved_changes.store(0, Ordering::Relaxed);
+        let logs = self.files.log.is_some() || self.env.config.appendonly || is_placed;
+        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
+            executor.env.shared.saved_changes.store(0, Ordering::Relaxed);
             if let Some(target) = target {
-                replication.change_role(io, Some(target), number);
+                executor.change_role(io, Some(target), number);
             }
-            replication.configure_files(io);
-            replication.end_change(io);
-            replication.join_cluster(io);
+            executor.configure_files(io);
+            executor.end_change(io);
+            executor.join_cluster(io);
             info!("Ready to accept connections");
-            if let Err(error) = Supervisor::detect(replication.config.supervised).ready("Ready to accept connections") {
+            if let Err(error) = Supervisor::detect(executor.env.config.supervised).ready("Ready to accept connections")
+            {
                 warn!("{error}");
             }
         };
-        self.barrier(io, BarrierWork::Restored { logs }, Box::new(then));
+        self.barriers.request(io, BarrierWork::Restored { logs }, Box::new(then));
     }
+}
 
-    /// Resumes appending to `files`.
-    fn resume_aof(&mut self, io: &mut ShardIo, files: AppendOnly<Disk>) {
-        let offset = self.primary.machine.stream().offset();
-        let begin = |signal| AofWriter::start(None, signal, Some(files), names(&self.config), offset);
-        let started = self.files.signal(io).and_then(begin);
-        match started {
-            Ok(log) => self.files.log = Some(log),
-            Err(error) => exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}")),
-        }
-        self.on_aof_progress(io);
+/// Reopens `files` for appending, starting with the position annotation `head`.
+///
+/// If the last part is empty or its stream position is known, the annotation in it is enough. Otherwise a new increment
+/// begins.
+fn reopen(files: &mut AppendOnly<Disk>, head: &[u8], is_placed: bool) {
+    let resumed = files.resume().map_err(|error| error.to_string()).and_then(|()| {
+        let is_empty = files.parts().last().is_some_and(|part| part.len == 0);
+        let begun = if is_placed || is_empty { files.append(&[head]) } else { files.begin_increment(head) };
+        begun.map_err(|error| error.to_string())
+    });
+    if let Err(error) = resumed {
+        exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}"));
     }
 }
 

@@ -1,17 +1,17 @@
-//! Connects the replica's state machines to the executor: the socket to the primary, shard messages and the clock.
+//! The replica's state on the control executor: the socket to the primary, the buffers, and the clock.
 //!
 //! Invariants
 //! - There is one socket at a time. Events from an earlier socket are ignored.
 //! - Nothing is received until the previous input can be processed, which applies backpressure to the primary.
-//! - Every stream byte handed to the shards is appended to this node's backlog in the same tick.
-//! - A link has ended only when everything that it delivered is applied, and any snapshot is installed or dropped.
+//!
+//! `driver` passes events to the state machines and carries out their actions.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tracing::error;
 
-use super::apply::{Applier, Ready, Stop};
+use super::apply::{Applier, Ready};
 use super::guard::Guard;
 use super::link::{Action, Event, Link, Settings};
 use super::position_state::PositionState;
@@ -20,15 +20,15 @@ use super::sync::Sync;
 use crate::base::clock;
 use crate::commands::identity::REPLICA_VERSION;
 use crate::config::{Config, PrimaryAddress, PropagationErrors};
-use crate::control::Replication;
-use crate::control::replication::primary::Event as PrimaryEvent;
-use crate::control::requests::Continuation;
+use crate::control::barriers::Barriers;
+use crate::control::replication::primary::io::PrimarySide;
+use crate::control::{ControlExecutor, Env, order_all};
 use crate::net::{Links, Target};
 use crate::observe::replication::{LinkState, LinkStatus, Status, SyncRefusal};
-use crate::runtime::{Event as SocketEvent, SocketId};
-use crate::session::batch::Batch;
+use crate::runtime::SocketId;
+use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
-use crate::shard::{Message, ShardIo};
+use crate::shard::{Message, ShardIo, Shared};
 
 /// The buffer size for one receive of snapshot data.
 pub const RECEIVE_BYTES: usize = 256 * 1024;
@@ -37,6 +37,9 @@ const UNSENT_BYTES: usize = 64 * 1024;
 const REPORT_INTERVAL_MS: u64 = 1000;
 /// The token of the descriptor that signals resolved host names.
 const RESOLVED: u32 = 17;
+
+/// A continuation that runs once everything taken from the stream is applied.
+pub type WhenDrained = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo)>;
 
 /// The connection to the primary.
 struct Connection {
@@ -55,29 +58,32 @@ pub struct ReplicaSide {
     connection: Option<Connection>,
     pub links: Links,
     /// Unprocessed input, before the stream begins.
-    input: Vec<u8>,
+    pub(super) input: Vec<u8>,
     pub(in crate::control) stream: Stream,
     pub(in crate::control) applier: Applier,
     pub(super) sync: Option<Sync>,
-    pub(in crate::control) next_sync: u64,
+    /// The ID of the last sync or restore.
+    last_load_id: u64,
     /// The number of abandoned snapshots that the shards have yet to drop.
     pub(super) aborting: usize,
     pub(super) position_state: PositionState,
     pub(super) guard: Guard,
+    /// A cluster watches the node, so there is no need to look for Sentinels.
+    pub(super) is_in_cluster: bool,
     /// A shard has yet to report whether Sentinels are connected.
     pub(super) looks_for_sentinels: bool,
     /// The stream has units that the shards are too busy to take.
-    has_pending_units: bool,
-    /// The number of [`Replication::hold_stream`] calls without a matching [`Replication::release_stream`]. The stream
-    /// is paused while it is non-zero.
-    holds: usize,
+    pub(super) has_pending_units: bool,
+    /// The number of `hold_stream` calls without a matching `release_stream`. The stream is paused while it is
+    /// non-zero.
+    pub(super) holds: usize,
     /// Continuations that run once everything taken from the stream is applied.
-    when_drained: Vec<Continuation>,
-    /// Runs when the link has ended.
-    when_closed: Option<Continuation>,
+    pub(super) when_drained: Vec<WhenDrained>,
+    /// The role change that waits for the link to end. Its answer is whether the node has a backlog.
+    when_closed: Option<Answer<Option<bool>>>,
     /// A buffer for file reads.
     pub(in crate::control) scratch: Vec<u8>,
-    actions: Vec<Action>,
+    pub(super) actions: Vec<Action>,
     input_bytes: u64,
     /// The number of failed commands already checked against `propagation-error-behavior`.
     errors_seen: u64,
@@ -86,7 +92,7 @@ pub struct ReplicaSide {
 }
 
 impl ReplicaSide {
-    pub fn new(applier: Applier) -> ReplicaSide {
+    pub fn new(applier: Applier, is_in_cluster: bool) -> ReplicaSide {
         ReplicaSide {
             started: Instant::now(),
             target: None,
@@ -97,10 +103,11 @@ impl ReplicaSide {
             stream: Stream::new(0, 0),
             applier,
             sync: None,
-            next_sync: 0,
+            last_load_id: 0,
             aborting: 0,
             position_state: PositionState::default(),
             guard: Guard::default(),
+            is_in_cluster,
             looks_for_sentinels: false,
             has_pending_units: false,
             holds: 0,
@@ -184,6 +191,288 @@ impl ReplicaSide {
     pub fn is_streaming(&self) -> bool {
         self.link.as_ref().is_some_and(Link::is_streaming)
     }
+
+    /// Whether the primary's data is still to come, so that a new append-only file would be outdated or empty.
+    pub fn awaits_data(&self) -> bool {
+        self.is_synchronising() || self.has_dropped_data()
+    }
+
+    /// Returns a new ID for a sync or a restore, by which the shards' messages about it are recognised.
+    pub fn next_load_id(&mut self) -> u64 {
+        self.last_load_id += 1;
+        self.last_load_id
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
+    /// Whether the connection to the primary has one of these client IDs.
+    pub fn is_among(&self, clients: &[u64]) -> bool {
+        self.connection.as_ref().is_some_and(|connection| clients.contains(&connection.client_id))
+    }
+
+    /// Creates the link to a primary, which connects at its first tick. Any previous link must have ended. During a
+    /// failover the target is asked to take over.
+    pub fn follow(&mut self, config: &Config, primary: &PrimarySide, target: PrimaryAddress) {
+        let now_ms = self.now_ms();
+        let mut link = Link::new(target.host.clone(), target.port, settings(config), None, now_ms);
+        link.failover = primary.fails_over();
+        link.is_synced = primary.machine.is_successor_synced();
+        self.target = Some(target);
+        self.link = Some(link);
+        self.guard.follow(now_ms);
+        // A former primary has moved on since it last applied a stream.
+        self.reset_stream_to(config, primary.machine.stream().offset(), self.stream.database());
+        self.update_resume_position(primary);
+    }
+
+    /// Asks for the link to be closed, if there is one. `answer` is sent once everything received is applied, including
+    /// a complete snapshot for which the node has already dropped its data.
+    pub fn request_close(&mut self, answer: Answer<Option<bool>>) {
+        self.when_closed = Some(answer);
+    }
+
+    /// Whether a role change waits for the link to end, and no load prevents that.
+    pub(super) fn may_close(&self) -> bool {
+        self.when_closed.is_some() && !self.must_finish_load()
+    }
+
+    /// Stops following the primary. Returns whether there was a link.
+    pub(super) fn drop_link(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        primary: &PrimarySide,
+        barriers: &mut Barriers,
+    ) -> bool {
+        let had_link = self.link.take().is_some();
+        if had_link {
+            self.target = None;
+            self.disconnect(io, config, primary, barriers);
+        }
+        had_link
+    }
+
+    /// Answers the waiting role change if the shards have finished with everything that the link delivered.
+    pub(super) fn confirm_close(&mut self, io: &mut ShardIo, has_backlog: bool) {
+        if self.applier.is_idle()
+            && self.aborting == 0
+            && let Some(answer) = self.when_closed.take()
+        {
+            answer.send(io, Some(has_backlog));
+        }
+    }
+
+    /// Marks the position as known, because a primary's data always matches its own history.
+    pub fn mark_position_known(&mut self) {
+        self.position_state = PositionState::Known;
+    }
+
+    /// Applies a changed configuration.
+    pub fn configure(&mut self, config: &Config) {
+        if let Some(link) = &mut self.link {
+            link.settings = settings(config);
+        }
+        self.configure_stream(config);
+    }
+
+    fn configure_stream(&mut self, config: &Config) {
+        self.stream.set_databases(u16::try_from(config.databases).unwrap_or(u16::MAX));
+    }
+
+    /// Updates the position from which the link requests a partial resync.
+    pub(super) fn update_resume_position(&mut self, primary: &PrimarySide) {
+        let position = self.position_state.resume(primary.machine.stream());
+        if let Some(link) = &mut self.link {
+            link.resume = position;
+        }
+    }
+
+    /// Runs the replica's periodic work, ten times per second. Returns the tick for the link, if there is a link.
+    pub fn on_timer(&mut self, io: &mut ShardIo, primary: &PrimarySide) -> Option<Event<'static>> {
+        let now_ms = self.now_ms();
+        if now_ms.saturating_sub(self.reported_ms) >= REPORT_INTERVAL_MS {
+            self.reported_ms = now_ms;
+            self.applier.report_errors();
+            if self.link.is_some() {
+                self.look_for_watchers(io);
+            }
+        }
+        if self.is_streaming() {
+            self.note_in_sync();
+        }
+        self.applier.shrink_spares();
+        self.links.check_timeouts(io, Instant::now());
+        let link = self.link.as_mut()?;
+        let may_listen = matches!(link.state(), LinkState::Sync | LinkState::Connected);
+        if may_listen && self.connection.as_ref().is_some_and(|connection| connection.receiving.is_none()) {
+            // This node is not receiving, so the silence must not count as a timeout.
+            link.record_activity(now_ms);
+        }
+        let applied = self.applier.applied();
+        link.saved_to = primary.machine.on_disk();
+        Some(Event::Tick { applied })
+    }
+
+    /// Notifies the shards if the link has gone up or down. Returns whether it is up in that case.
+    pub(super) fn publish_link_state(&mut self, io: &mut ShardIo, shared: &Shared) -> Option<bool> {
+        let up = self.is_streaming();
+        if up == std::mem::replace(&mut self.link_was_up, up) {
+            return None;
+        }
+        let socket = self.connection.as_ref().filter(|_| up).map(|connection| connection.socket);
+        shared.upstream_fd.store(socket.and_then(|socket| io.fd(socket)).unwrap_or(-1), Ordering::Relaxed);
+        order_all(io, || Order::LinkIsUp(up));
+        Some(up)
+    }
+
+    pub(super) fn connect(&mut self, io: &mut ShardIo, env: &Env) {
+        let Some(PrimaryAddress { host, port }) = &self.target else { return };
+        let target = Target {
+            host: host.clone(),
+            port: *port,
+            from: env.config.bind_source_addr.parse().ok(),
+            keepalive: Duration::from_secs(env.config.repl_timeout.into()),
+            max_unsent_bytes: UNSENT_BYTES,
+            tls: env.config.replication_tls(),
+        };
+        self.connection = Some(Connection {
+            socket: self.links.open(io, target),
+            client_id: env.shared.next_client_id.fetch_add(1, Ordering::Relaxed),
+            connected_ms: clock::unix_ms(),
+            receiving: None,
+        });
+    }
+
+    pub(super) fn send(&mut self, io: &mut ShardIo, bytes: &[u8]) {
+        if let Some(connection) = &self.connection {
+            self.links.send(io, connection.socket, bytes);
+        }
+    }
+
+    pub(super) fn hang_up(&mut self, io: &mut ShardIo) {
+        if let Some(connection) = self.connection.take() {
+            self.links.close(io, connection.socket);
+        }
+    }
+
+    /// Closes the connection and discards partly received data.
+    pub(super) fn disconnect(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        primary: &PrimarySide,
+        barriers: &mut Barriers,
+    ) {
+        self.hang_up(io);
+        self.input = Vec::new();
+        self.applier.forget_acknowledgement();
+        let (offset, database) = (self.stream.offset(), self.stream.database());
+        self.stream = Stream::new(offset, database);
+        self.configure_stream(config);
+        self.sync_abort(io, barriers);
+        self.update_resume_position(primary);
+    }
+
+    /// Receives more, if there is room for it.
+    pub(super) fn receive(&mut self, io: &mut ShardIo) {
+        let Some(Connection { socket, receiving: None, .. }) = self.connection else { return };
+        let Some(link) = &self.link else { return };
+        let (buffer, max) = if link.is_streaming() {
+            if self.has_pending_units {
+                return;
+            }
+            self.stream.lend()
+        } else {
+            let wanted = link.takes_input() && self.sync.as_ref().is_none_or(Sync::wants_bytes);
+            if !wanted {
+                return;
+            }
+            let mut buffer = std::mem::take(&mut self.input);
+            buffer.reserve(RECEIVE_BYTES);
+            (buffer, RECEIVE_BYTES)
+        };
+        if let Some(connection) = &mut self.connection {
+            connection.receiving = Some(buffer.len());
+        }
+        io.receive_into(socket, buffer, max);
+    }
+
+    /// Records the end of a receive that has filled its buffer to `len` bytes.
+    pub(super) fn note_received(&mut self, len: usize) {
+        let held = self.connection.as_mut().and_then(|connection| connection.receiving.take());
+        self.input_bytes += (len - held.unwrap_or(0)) as u64;
+    }
+
+    /// Resets the stream parser and the applier to `offset`.
+    pub fn reset_stream_to(&mut self, config: &Config, offset: u64, database: u16) {
+        self.stream = Stream::new(offset, database);
+        self.configure_stream(config);
+        if self.applier.is_idle() {
+            self.applier.begin_at(offset);
+        }
+    }
+
+    /// Moves the bytes that followed the PSYNC reply or the snapshot into the stream.
+    pub(super) fn take_early_stream(&mut self) {
+        let input = std::mem::take(&mut self.input);
+        self.stream.feed(&input);
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.holds > 0
+    }
+
+    /// Posts the units that the applier has prepared for the shards.
+    pub(super) fn post_ready(&mut self, io: &mut ShardIo) {
+        while let Some(ready) = self.applier.ready.pop_front() {
+            match ready {
+                Ready::Batch(shard, batch) => io.post(shard, Message::Requests(batch)),
+                Ready::Apply(bytes) => io.post(0, Message::Apply { bytes }),
+            }
+        }
+    }
+
+    /// Aborts the process if another command has failed and `propagation-error-behavior` says so.
+    pub(super) fn check_propagation_errors(&mut self, config: &Config) {
+        let errors = self.applier.errors;
+        let more = errors > std::mem::replace(&mut self.errors_seen, errors);
+        if more && config.propagation_error_behavior != PropagationErrors::Ignore {
+            error!("A command of the primary has failed, and propagation-error-behavior is panic: aborting");
+            std::process::abort();
+        }
+    }
+
+    /// Adds the state of the link to the primary to `status`.
+    pub fn describe(&self, status: &mut Status) {
+        status.counters.input_bytes = self.input_bytes;
+        status.counters.unexpected_errors = self.applier.errors;
+        status.loading = self.sync.as_ref().and_then(Sync::status);
+        let (Some(link), Some(target)) = (&self.link, &self.target) else { return };
+        let now_ms = self.now_ms();
+        let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
+        let connection = self.connection.as_ref();
+        let ends = connection.and_then(|connection| self.links.endpoints(connection.socket));
+        let idle_ms = now_ms.saturating_sub(link.last_io_ms());
+        status.link = Some(LinkStatus {
+            host: target.host.clone(),
+            port: target.port,
+            state: link.state(),
+            refused: link.refused.clone(),
+            sync_refusal: self.sync_refusal(),
+            last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
+            sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
+            down_since_s: link.down_since_ms.map_or(-1, seconds_since),
+            read_offset: self.position_state.reported(self.stream.received_offset()),
+            applied_offset: self.position_state.reported(self.applier.applied()),
+            client_id: connection.map_or(0, |connection| connection.client_id),
+            peer: ends.and_then(|ends| ends.peer),
+            local: ends.and_then(|ends| ends.local),
+            connected_ms: connection.map_or(0, |connection| connection.connected_ms),
+            active_ms: clock::unix_ms().saturating_sub(idle_ms),
+        });
+    }
 }
 
 fn settings(config: &Config) -> Settings {
@@ -200,490 +489,5 @@ fn settings(config: &Config) -> Settings {
         announce_ip: config.replica_announce_ip.clone(),
         frames: true,
         version: REPLICA_VERSION.to_owned(),
-    }
-}
-
-impl Replication {
-    // Choosing the primary
-
-    /// Starts following a primary. Any previous link must be closed with [`Replication::close_link`] first. During a
-    /// failover the target is asked to take over.
-    pub fn follow(&mut self, io: &mut ShardIo, target: PrimaryAddress) {
-        let now_ms = self.replica.now_ms();
-        let mut link = Link::new(target.host.clone(), target.port, settings(&self.config), None, now_ms);
-        link.failover = self.fails_over();
-        link.is_synced = self.primary.machine.is_successor_synced();
-        self.replica.target = Some(target);
-        self.replica.link = Some(link);
-        self.replica.guard.follow(now_ms);
-        // A former primary has moved on since it last applied a stream.
-        self.reset_stream_to(self.primary.machine.stream().offset(), self.replica.stream.database());
-        self.update_resume_position();
-        self.drive_link(io, Event::Tick { applied: 0 });
-    }
-
-    /// Closes the link to the primary, if any. `then` runs once everything received is applied, including a complete
-    /// snapshot for which the node has already dropped its data.
-    pub fn close_link(&mut self, io: &mut ShardIo, then: Continuation) {
-        self.replica.when_closed = Some(then);
-        self.try_finish_closing_link(io);
-    }
-
-    /// Marks the position as known, because a primary's data always matches its own history.
-    pub fn mark_position_known(&mut self) {
-        self.replica.position_state = PositionState::Known;
-    }
-
-    /// Handles the failure of a stream command run by the virtual client.
-    pub fn on_applied_error(&mut self, command: &str, error: &[u8]) {
-        self.on_replay_error("a script or a command over several shards", error);
-        self.replica.applier.failed(error, command);
-    }
-
-    pub(super) fn try_finish_closing_link(&mut self, io: &mut ShardIo) {
-        if self.replica.when_closed.is_none() || self.replica.must_finish_load() {
-            return;
-        }
-        if self.replica.link.take().is_some() {
-            self.replica.target = None;
-            self.disconnect(io);
-            self.note_link_state(io);
-        }
-        if self.replica.applier.is_idle()
-            && self.replica.aborting == 0
-            && let Some(then) = self.replica.when_closed.take()
-        {
-            then(self, io);
-        }
-    }
-
-    /// Applies a changed configuration.
-    pub fn configure_replica(&mut self) {
-        if let Some(link) = &mut self.replica.link {
-            link.settings = settings(&self.config);
-        }
-        self.configure_stream();
-    }
-
-    fn configure_stream(&mut self) {
-        self.replica.stream.set_databases(u16::try_from(self.config.databases).unwrap_or(u16::MAX));
-    }
-
-    /// Updates the position from which the link requests a partial resync.
-    pub(super) fn update_resume_position(&mut self) {
-        let position = self.replica.position_state.resume(self.primary.machine.stream());
-        if let Some(link) = &mut self.replica.link {
-            link.resume = position;
-        }
-    }
-
-    // Time
-
-    /// Runs the replica's periodic work, ten times per second.
-    pub fn tend_replica(&mut self, io: &mut ShardIo) {
-        let now_ms = self.replica.now_ms();
-        if now_ms.saturating_sub(self.replica.reported_ms) >= REPORT_INTERVAL_MS {
-            self.replica.reported_ms = now_ms;
-            self.replica.applier.report_errors();
-            if self.replica.link.is_some() {
-                self.look_for_watchers(io);
-            }
-        }
-        if self.replica.is_streaming() {
-            self.replica.note_in_sync();
-        }
-        self.replica.applier.shrink_spares();
-        self.replica.links.check_timeouts(io, Instant::now());
-        let Some(link) = &mut self.replica.link else { return };
-        let may_listen = matches!(link.state(), LinkState::Sync | LinkState::Connected);
-        if may_listen && self.replica.connection.as_ref().is_some_and(|connection| connection.receiving.is_none()) {
-            // This node is not receiving, so the silence must not count as a timeout.
-            link.record_activity(now_ms);
-        }
-        let applied = self.replica.applier.applied();
-        link.saved_to = self.primary.machine.on_disk();
-        self.drive_link(io, Event::Tick { applied });
-    }
-
-    // The link
-
-    /// Passes an event to the link and carries out the resulting actions.
-    pub(super) fn drive_link(&mut self, io: &mut ShardIo, event: Event<'_>) {
-        let now_ms = self.replica.now_ms();
-        let Some(link) = &mut self.replica.link else { return };
-        let mut actions = std::mem::take(&mut self.replica.actions);
-        link.handle(event, now_ms, &mut actions);
-        self.run_link_actions(io, &mut actions, &[]);
-    }
-
-    fn run_link_actions(&mut self, io: &mut ShardIo, actions: &mut Vec<Action>, input: &[u8]) {
-        for action in actions.drain(..) {
-            match action {
-                Action::Connect => self.connect(io),
-                Action::Send(bytes) => {
-                    if let Some(connection) = &self.replica.connection {
-                        self.replica.links.send(io, connection.socket, &bytes);
-                    }
-                }
-                Action::Close => self.disconnect(io),
-                Action::HangUp => self.hang_up(io),
-                Action::Continue { new_id } => self.continue_stream(io, new_id),
-                Action::FullResync(position) => self.on_sync_announced(position),
-                Action::Begin { size } => self.on_payload_start(io, size),
-                Action::Payload(range) => self.sync_payload(io, &input[range]),
-                Action::End => self.on_payload_end(io),
-                Action::Failover { accepted } => self.drive_primary(io, PrimaryEvent::FailoverAnswered { accepted }),
-            }
-        }
-        self.replica.actions = std::mem::take(actions);
-        self.note_link_state(io);
-    }
-
-    /// Notifies the shards and the primary's state machine when the link goes up or down.
-    fn note_link_state(&mut self, io: &mut ShardIo) {
-        let up = self.replica.is_streaming();
-        if up == std::mem::replace(&mut self.replica.link_was_up, up) {
-            return;
-        }
-        let socket = self.replica.connection.as_ref().filter(|_| up).map(|connection| connection.socket);
-        self.shared.upstream_fd.store(socket.and_then(|socket| io.fd(socket)).unwrap_or(-1), Ordering::Relaxed);
-        self.order_all(io, || Order::LinkIsUp(up));
-        self.drive_primary(io, PrimaryEvent::Upstream { up });
-    }
-
-    fn connect(&mut self, io: &mut ShardIo) {
-        let Some(PrimaryAddress { host, port }) = &self.replica.target else { return };
-        let target = Target {
-            host: host.clone(),
-            port: *port,
-            from: self.config.bind_source_addr.parse().ok(),
-            keepalive: Duration::from_secs(self.config.repl_timeout.into()),
-            max_unsent_bytes: UNSENT_BYTES,
-            tls: self.config.replication_tls(),
-        };
-        self.replica.connection = Some(Connection {
-            socket: self.replica.links.open(io, target),
-            client_id: self.shared.next_client_id.fetch_add(1, Ordering::Relaxed),
-            connected_ms: clock::unix_ms(),
-            receiving: None,
-        });
-    }
-
-    fn hang_up(&mut self, io: &mut ShardIo) {
-        if let Some(connection) = self.replica.connection.take() {
-            self.replica.links.close(io, connection.socket);
-        }
-    }
-
-    /// Closes the connection and discards partly received data.
-    fn disconnect(&mut self, io: &mut ShardIo) {
-        self.hang_up(io);
-        self.replica.input = Vec::new();
-        self.replica.applier.forget_acknowledgement();
-        let (offset, database) = (self.replica.stream.offset(), self.replica.stream.database());
-        self.replica.stream = Stream::new(offset, database);
-        self.configure_stream();
-        self.sync_abort(io);
-        self.update_resume_position();
-    }
-
-    // Socket events
-
-    /// Handles an event on the primary's socket. [`ReplicaSide::has`] must be true for the socket.
-    pub fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
-        match event {
-            SocketEvent::Connected { error: None, .. } => {
-                self.drive_link(io, Event::Connected);
-                self.receive(io);
-            }
-            SocketEvent::Connected { error: Some(error), .. } => {
-                self.drive_link(io, Event::ConnectFailed(&error.to_string()));
-            }
-            SocketEvent::ReceivedInto { buffer, .. } => self.received(io, buffer),
-            SocketEvent::Ended { error, .. } => {
-                let error = error.map(|error| error.to_string());
-                self.drive_link(io, Event::Ended(error.as_deref()));
-            }
-            SocketEvent::SendFailed { error, .. } => self.drive_link(io, Event::Ended(Some(&error.to_string()))),
-            SocketEvent::Sent { .. }
-            | SocketEvent::SentPart { .. }
-            | SocketEvent::Received { .. }
-            | SocketEvent::Stopped { .. }
-            | SocketEvent::Accepted { .. }
-            | SocketEvent::AcceptFailed { .. }
-            | SocketEvent::Readable { .. } => {}
-        }
-    }
-
-    /// Receives more, if there is room for it.
-    pub(super) fn receive(&mut self, io: &mut ShardIo) {
-        let Some(Connection { socket, receiving: None, .. }) = self.replica.connection else { return };
-        let Some(link) = &self.replica.link else { return };
-        let (buffer, max) = if link.is_streaming() {
-            if self.replica.has_pending_units {
-                return;
-            }
-            self.replica.stream.lend()
-        } else {
-            let wanted = link.takes_input() && self.replica.sync.as_ref().is_none_or(Sync::wants_bytes);
-            if !wanted {
-                return;
-            }
-            let mut buffer = std::mem::take(&mut self.replica.input);
-            buffer.reserve(RECEIVE_BYTES);
-            (buffer, RECEIVE_BYTES)
-        };
-        if let Some(connection) = &mut self.replica.connection {
-            connection.receiving = Some(buffer.len());
-        }
-        io.receive_into(socket, buffer, max);
-    }
-
-    fn received(&mut self, io: &mut ShardIo, buffer: Vec<u8>) {
-        let held = self.replica.connection.as_mut().and_then(|connection| connection.receiving.take());
-        self.replica.input_bytes += (buffer.len() - held.unwrap_or(0)) as u64;
-        let now_ms = self.replica.now_ms();
-        if self.replica.is_streaming() {
-            self.replica.stream.put_back(buffer);
-            if let Some(link) = &mut self.replica.link {
-                link.record_activity(now_ms);
-            }
-            self.apply_stream(io);
-        } else {
-            self.take_input(io, buffer);
-        }
-        self.receive(io);
-    }
-
-    /// Feeds the link the input that precedes the stream.
-    fn take_input(&mut self, io: &mut ShardIo, mut input: Vec<u8>) {
-        let now_ms = self.replica.now_ms();
-        let mut start = 0;
-        while let Some(link) = &mut self.replica.link
-            && link.takes_input()
-        {
-            let mut actions = std::mem::take(&mut self.replica.actions);
-            let consumed = link.handle(Event::Input(&input[start..]), now_ms, &mut actions);
-            let had_actions = !actions.is_empty();
-            self.run_link_actions(io, &mut actions, &input[start..]);
-            start += consumed;
-            if consumed == 0 && !had_actions {
-                break;
-            }
-            if self.replica.connection.is_none() {
-                return; // the link closed the connection
-            }
-        }
-        input.drain(..start);
-        if self.replica.is_streaming() {
-            self.replica.stream.feed(&input);
-            self.apply_stream(io);
-        } else {
-            self.replica.input = input;
-        }
-    }
-
-    // The stream
-
-    /// Resumes the stream after a successful partial resync.
-    fn continue_stream(&mut self, io: &mut ShardIo, new_id: Option<String>) {
-        let history = self.primary.machine.stream().history();
-        let (id, offset) = (new_id.unwrap_or_else(|| history.id().to_owned()), history.offset());
-        let database = self.replica.stream.database();
-        if id == history.id() {
-            self.forget_inherited_removals();
-        } else {
-            self.forget_inherited();
-        }
-        self.drive_primary(io, PrimaryEvent::Continued { id, offset });
-        self.stream_begins(offset, database);
-        self.replica.note_in_sync();
-    }
-
-    /// Resets the stream parser and the applier to `offset`.
-    pub(in crate::control) fn reset_stream_to(&mut self, offset: u64, database: u16) {
-        self.replica.stream = Stream::new(offset, database);
-        self.configure_stream();
-        if self.replica.applier.is_idle() {
-            self.replica.applier.begin_at(offset);
-        }
-    }
-
-    /// Starts the stream at `offset`, including any bytes already received.
-    fn stream_begins(&mut self, offset: u64, database: u16) {
-        self.reset_stream_to(offset, database);
-        self.take_early_stream();
-    }
-
-    /// Moves the bytes that followed the PSYNC reply or the snapshot into the stream.
-    pub(super) fn take_early_stream(&mut self) {
-        let input = std::mem::take(&mut self.replica.input);
-        self.replica.stream.feed(&input);
-    }
-
-    /// Pauses the stream. `then` runs once everything taken from it is applied.
-    pub fn hold_stream(&mut self, io: &mut ShardIo, then: Continuation) {
-        self.replica.holds += 1;
-        self.replica.when_drained.push(then);
-        self.run_if_drained(io);
-    }
-
-    fn run_if_drained(&mut self, io: &mut ShardIo) {
-        if self.replica.applier.is_idle() {
-            std::mem::take(&mut self.replica.when_drained).into_iter().for_each(|then| then(self, io));
-        }
-    }
-
-    pub fn is_held(&self) -> bool {
-        self.replica.holds > 0
-    }
-
-    /// Undoes one [`Replication::hold_stream`].
-    pub fn release_stream(&mut self, io: &mut ShardIo) {
-        self.replica.holds -= 1;
-        if !self.is_held() {
-            self.catch_up(io);
-        }
-    }
-
-    /// Returns the offset and database of a replica's stream while it is paused.
-    pub fn paused_position(&self) -> Option<(u64, u16)> {
-        let still = self.is_held() && self.target().is_some();
-        still.then(|| (self.primary.machine.stream().offset(), self.replica.stream.database()))
-    }
-
-    /// Resumes applying the units that were left in the stream.
-    pub(in crate::control) fn catch_up(&mut self, io: &mut ShardIo) {
-        if self.replica.has_pending_units && self.replica.is_streaming() {
-            self.apply_stream(io);
-            self.receive(io);
-        }
-    }
-
-    /// Hands the available units to the shards.
-    pub(in crate::control) fn apply_stream(&mut self, io: &mut ShardIo) {
-        if self.is_held() || self.files.is_disk_lagging {
-            self.replica.has_pending_units = true;
-            return;
-        }
-        let replica = &mut self.replica;
-        let result = replica.applier.take(&mut replica.stream);
-        replica.has_pending_units = matches!(result, Ok(Stop::Busy));
-        let mut stream = std::mem::replace(&mut self.replica.stream, Stream::new(0, 0));
-        stream.drain(|piece| self.on_stream(io, piece));
-        self.replica.stream = stream;
-        while let Some(ready) = self.replica.applier.ready.pop_front() {
-            match ready {
-                Ready::Batch(shard, batch) => io.post(shard, Message::Requests(batch)),
-                Ready::Apply(bytes) => io.post(0, Message::Apply { bytes }),
-            }
-        }
-        self.acknowledge_if_due(io);
-        match result {
-            Err(error) if self.is_restoring() => self.cannot_restore(&error),
-            Err(error) => self.drive_link(io, Event::Refused(&error.to_string())),
-            Ok(_) => {}
-        }
-    }
-
-    /// Handles a shard's answers to stream commands.
-    pub fn on_applied_batch(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
-        if self.is_restoring() {
-            self.check_replayed(&batch);
-        }
-        self.replica.applier.on_answers(batch);
-        self.applied(io);
-    }
-
-    /// Handles the virtual client's completion of its units.
-    pub fn on_applied_alone(&mut self, io: &mut ShardIo) {
-        self.replica.applier.applied_alone();
-        self.applied(io);
-    }
-
-    /// Resumes everything that waited for more of the stream to be applied.
-    fn applied(&mut self, io: &mut ShardIo) {
-        self.acknowledge_if_due(io);
-        self.catch_up(io);
-        if self.replica.applier.is_idle() {
-            self.run_if_drained(io);
-            self.sync_decide(io);
-            self.try_finish_closing_link(io);
-        }
-        if self.is_restoring() {
-            if self.replica.has_pending_units {
-                self.apply_stream(io);
-            }
-            self.continue_restore(io);
-        }
-    }
-
-    /// Sends a requested acknowledgement once its offset is applied, and handles failed commands.
-    fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
-        if self.replica.applier.take_acknowledgement() {
-            let applied = self.replica.applier.applied();
-            self.drive_link(io, Event::Acknowledge { applied });
-        }
-        let errors = self.replica.applier.errors;
-        let more = errors > std::mem::replace(&mut self.replica.errors_seen, errors);
-        if more && self.config.propagation_error_behavior != PropagationErrors::Ignore {
-            error!("A command of the primary has failed, and propagation-error-behavior is panic: aborting");
-            std::process::abort();
-        }
-        // On a writable replica, local writes can make commands fail and the data differs anyway. As in Redis, the
-        // stream continues.
-        if let Some(failure) = self.replica.applier.take_failure()
-            && (self.config.replica_read_only || !failure.may_depend_on_data())
-            // Failures of a load were judged when they were reported.
-            && !self.is_restoring()
-        {
-            // The data has diverged.
-            self.forget_position(io, PositionState::Diverged);
-            self.drive_link(io, Event::Refused(&failure.to_string()));
-        }
-    }
-
-    /// CLIENT KILL: drops the connection to the primary if it has one of these client IDs, and returns whether it did.
-    /// The link reconnects.
-    pub fn kill_primary(&mut self, io: &mut ShardIo, clients: &[u64]) -> bool {
-        let connection = self.replica.connection.as_ref();
-        let killed = connection.is_some_and(|connection| clients.contains(&connection.client_id));
-        if killed {
-            self.drive_link(io, Event::Ended(Some("killed by a client")));
-        }
-        killed
-    }
-
-    // Status
-
-    /// Adds the state of the link to the primary to `status`.
-    pub fn describe_replica(&self, status: &mut Status) {
-        let replica = &self.replica;
-        status.counters.input_bytes = replica.input_bytes;
-        status.counters.unexpected_errors = replica.applier.errors;
-        status.loading = replica.sync.as_ref().and_then(Sync::status);
-        let (Some(link), Some(target)) = (&replica.link, &replica.target) else { return };
-        let now_ms = replica.now_ms();
-        let seconds_since = |ms: u64| (now_ms.saturating_sub(ms) / 1000) as i64;
-        let connection = replica.connection.as_ref();
-        let ends = connection.and_then(|connection| replica.links.endpoints(connection.socket));
-        let idle_ms = now_ms.saturating_sub(link.last_io_ms());
-        status.link = Some(LinkStatus {
-            host: target.host.clone(),
-            port: target.port,
-            state: link.state(),
-            refused: link.refused.clone(),
-            sync_refusal: replica.sync_refusal(),
-            last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
-            sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
-            down_since_s: link.down_since_ms.map_or(-1, seconds_since),
-            read_offset: replica.position_state.reported(replica.stream.received_offset()),
-            applied_offset: replica.position_state.reported(replica.applier.applied()),
-            client_id: connection.map_or(0, |connection| connection.client_id),
-            peer: ends.and_then(|ends| ends.peer),
-            local: ends.and_then(|ends| ends.local),
-            connected_ms: connection.map_or(0, |connection| connection.connected_ms),
-            active_ms: clock::unix_ms().saturating_sub(idle_ms),
-        });
     }
 }

@@ -1,7 +1,6 @@
 //! Delays reads on a replica until the shards have been given the part of the primary's stream that had already
 //! arrived.
 
-use crate::control::Replication;
 use crate::runtime::ExecutorId;
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
@@ -19,26 +18,27 @@ pub enum DelayedRequester {
 #[derive(Default)]
 pub struct LateReads(Vec<(DelayedRequester, u64)>);
 
-impl Replication {
-    pub fn on_late_reads(&mut self, io: &mut ShardIo, who: DelayedRequester) {
-        self.late_reads.0.push((who, io.counters.enters));
+impl LateReads {
+    /// Queues a requester until the kernel has been polled again.
+    pub fn delay(&mut self, io: &mut ShardIo, who: DelayedRequester) {
+        self.0.push((who, io.counters.enters));
         io.tick_again();
     }
 
     /// Releases the requesters for which the kernel has been polled since their request. Call it after posting the
     /// tick's messages, so that the release follows the stream data.
-    pub(in crate::control) fn answer_late_reads(&mut self, io: &mut ShardIo) {
-        if self.late_reads.0.is_empty() {
+    pub fn release(&mut self, io: &mut ShardIo) {
+        if self.0.is_empty() {
             return;
         }
         let enters = io.counters.enters;
-        for (who, _) in self.late_reads.0.extract_if(.., |(_, asked)| *asked < enters) {
+        for (who, _) in self.0.extract_if(.., |(_, asked)| *asked < enters) {
             match who {
                 DelayedRequester::Reads(shard) => io.post(shard, Message::order(Order::ReleaseLateReads)),
                 DelayedRequester::SlotMove(answer) => answer.send(io, ()),
             }
         }
-        if !self.late_reads.0.is_empty() {
+        if !self.0.is_empty() {
             io.tick_again();
         }
     }

@@ -12,11 +12,12 @@
 //! - A watched replica does not copy a primary that has restarted empty ([`guard`]).
 //! - Memory for unprocessed input is bounded. At the bound, the primary is not read.
 //!
-//! [`io`] has the socket, the shard messages and the clock. `sync` drives the stages of a full resync, using [`load`]
-//! for the snapshot's content and `spool` for its file. [`link`] (with [`payload`]), [`stream`], [`apply`] and [`load`]
-//! are state machines without sockets, clocks or threads.
+//! [`io`] has the state, the socket and the clock, and `driver` carries out the link's actions. `sync` drives the
+//! stages of a full resync, using [`load`] for the snapshot's content and `spool` for its file. [`link`] (with
+//! [`payload`]), [`stream`], [`apply`] and [`load`] are state machines without sockets, clocks or threads.
 
 pub mod apply;
+mod driver;
 pub mod guard;
 pub mod guard_driver;
 pub mod io;

@@ -3,6 +3,8 @@
 //! Invariants
 //! - The file is unlinked as soon as it is open, so nothing remains however the process ends.
 //! - It is written completely, then read from the start.
+//!
+//! Writes and reads are synchronous, so a slow disk stalls the control executor.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};

@@ -15,22 +15,38 @@ use std::path::Path;
 
 use tracing::{info, warn};
 
-use super::io::RECEIVE_BYTES;
+use super::io::{RECEIVE_BYTES, ReplicaSide};
 use super::link::{Event, Position};
 use super::load::{Loader, Summary};
 use super::position_state::PositionState;
 use super::spool::Spool;
 use crate::base::clock;
 use crate::base::random::random_hex;
-use crate::config::DisklessLoad;
-use crate::control::Replication;
+use crate::config::{Config, DisklessLoad};
+use crate::control::barriers::Barriers;
 use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::control::replication::primary::io::PrimarySide;
+use crate::control::{ControlExecutor, order_all};
 use crate::observe::replication::LoadingStatus;
 use crate::shard::barrier::BarrierWork;
 use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::orders::Order;
 use crate::shard::role::Loading;
 use crate::shard::{Message, ShardIo};
+
+/// The result of one step of a sync. The error is the event with which the link ends the sync.
+pub type SyncStep<T = ()> = Result<T, Event<'static>>;
+
+/// Where the snapshot's bytes go first.
+enum Destination {
+    /// Keys are still being counted, or commands are in flight.
+    Undecided,
+    Shards,
+    /// The spool file, which has yet to get the bytes that arrived `early`.
+    File {
+        early: Vec<u8>,
+    },
+}
 
 /// One full resynchronisation.
 pub struct Sync {
@@ -119,22 +135,41 @@ impl Sync {
             loaded_bytes: self.loader.taken,
         })
     }
+
+    /// Posts the ready parcels to the shards.
+    fn post_parcels(&mut self, io: &mut ShardIo) {
+        while let Some((shard, parcel)) = self.loader.ready.pop_front() {
+            io.post(shard, Message::order(Order::Load { id: self.id, parcel }));
+        }
+    }
+
+    /// Logs why the snapshot cannot be loaded, and returns the event that ends the sync.
+    #[cold]
+    fn failure(&self, error: &str) -> Event<'static> {
+        let from = if self.spool.is_some() { "disk" } else { "socket" };
+        warn!("Failed trying to load the MASTER synchronization DB from {from}: {error}");
+        Event::Failed
+    }
 }
 
-impl Replication {
+impl ReplicaSide {
+    /// Whether a shutdown has postponed the load of a snapshot.
+    pub fn has_postponed_sync(&self) -> bool {
+        self.sync.as_ref().is_some_and(|sync| sync.stage == Stage::Postponed)
+    }
+
     /// Starts a sync, because the primary has announced a snapshot for `position`.
-    pub(super) fn on_sync_announced(&mut self, position: Option<Position>) {
-        let config = &self.config;
+    pub(super) fn on_sync_announced(&mut self, config: &Config, position: Option<Position>) {
         let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
-        let loader = Loader::new(self.replica.applier.slots().clone(), databases, MAX_STRING_BYTES, config.rdbchecksum);
-        self.replica.next_sync += 1;
-        self.replica.sync = Some(Sync::new(self.replica.next_sync, position, loader));
+        let loader = Loader::new(self.applier.slots().clone(), databases, MAX_STRING_BYTES, config.rdbchecksum);
+        let id = self.next_load_id();
+        self.sync = Some(Sync::new(id, position, loader));
     }
 
     /// Handles the start of the payload. Counts the local keys, which determine how it is loaded.
     pub(super) fn on_payload_start(&mut self, io: &mut ShardIo, size: Option<u64>) {
         let shards = io.shards();
-        let Some(sync) = &mut self.replica.sync else { return };
+        let Some(sync) = &mut self.sync else { return };
         sync.size = size;
         sync.stage = Stage::Deciding { waiting: shards, keys: 0, expired: 0 };
         let id = sync.id;
@@ -145,32 +180,35 @@ impl Replication {
         }
     }
 
-    /// Handles a shard's key count: `more` keys, of which about `due` have expired.
-    pub(in crate::control) fn on_keys_counted(&mut self, io: &mut ShardIo, id: u64, more: usize, due: usize) {
-        if let Some(sync) = self.replica.sync_of(id)
+    /// Adds a shard's key count: `more` keys, of which about `due` have expired. Returns whether the sync awaited it.
+    pub fn on_keys_counted(&mut self, id: u64, more: usize, due: usize) -> bool {
+        if let Some(sync) = self.sync_of(id)
             && let Stage::Deciding { waiting, keys, expired } = &mut sync.stage
         {
             *waiting -= 1;
             *keys += more;
             *expired += due;
-            self.sync_decide(io);
+            return true;
         }
+        false
     }
 
-    /// Starts receiving to a file or loading, once all keys are counted and no command is in flight.
-    pub(super) fn sync_decide(&mut self, io: &mut ShardIo) {
-        let Some(sync) = &mut self.replica.sync else { return };
-        let Stage::Deciding { waiting: 0, keys, expired } = sync.stage else { return };
-        if !self.replica.applier.is_idle() {
-            return;
+    /// Consults the guard and chooses between a file and a direct load, once all keys are counted and no command is in
+    /// flight.
+    fn choose_destination(&mut self, config: &Config, primary: &PrimarySide) -> SyncStep<Destination> {
+        let Some(sync) = &mut self.sync else { return Ok(Destination::Undecided) };
+        let Stage::Deciding { waiting: 0, keys, expired } = sync.stage else { return Ok(Destination::Undecided) };
+        if !self.applier.is_idle() {
+            return Ok(Destination::Undecided);
         }
         let (size, ended, position, early) = (sync.size, sync.ended, sync.position.clone(), sync.early.clone());
         // Only the primary removes expired keys, so they pile up here while it is away.
-        self.guard_snapshot(position.as_ref(), keys.saturating_sub(expired) as u64);
-        if !self.guard_bytes(io, &early) || (ended && !self.guard_end(io)) {
-            return;
+        self.guard_snapshot(primary, position.as_ref(), keys.saturating_sub(expired) as u64);
+        self.guard_bytes(&early)?;
+        if ended {
+            self.guard_end()?;
         }
-        let from_socket = match self.config.repl_diskless_load {
+        let from_socket = match config.repl_diskless_load {
             DisklessLoad::Disabled => false,
             DisklessLoad::OnEmptyDb => keys == 0,
             DisklessLoad::Swapdb => true,
@@ -181,61 +219,184 @@ impl Replication {
             None => info!("MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF {to}"),
         }
         if from_socket {
-            return self.sync_load(io);
+            return Ok(Destination::Shards);
         }
         match Spool::create(Path::new("."), clock::unix_ms() / 1000) {
             Ok(spool) => {
-                let Some(sync) = &mut self.replica.sync else { return };
+                let Some(sync) = &mut self.sync else { return Ok(Destination::Undecided) };
                 sync.spool = Some(spool);
                 sync.stage = Stage::Receiving;
-                let early = std::mem::take(&mut sync.early);
-                self.sync_store(io, &early);
-                self.sync_received(io);
-                // Receiving was paused until the destination was known.
-                self.receive(io);
+                Ok(Destination::File { early: std::mem::take(&mut sync.early) })
             }
             Err(error) => {
                 warn!("Opening the temp file needed for MASTER <-> REPLICA synchronization: {error}");
-                self.drive_link(io, Event::Failed);
+                Err(Event::Failed)
             }
         }
     }
 
     /// Handles received snapshot bytes.
-    pub(super) fn sync_payload(&mut self, io: &mut ShardIo, bytes: &[u8]) {
-        if self.guard_bytes(io, bytes) {
-            self.sync_store(io, bytes);
-        }
+    pub(super) fn on_payload(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
+        self.guard_bytes(bytes)?;
+        self.sync_store(io, bytes)
     }
 
-    fn sync_store(&mut self, io: &mut ShardIo, bytes: &[u8]) {
-        let Some(sync) = &mut self.replica.sync else { return };
+    fn sync_store(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
+        let Some(sync) = &mut self.sync else { return Ok(()) };
         match (sync.stage, &mut sync.spool) {
-            (Stage::Receiving, Some(spool)) => {
-                if let Err(error) = spool.write(bytes) {
-                    warn!(
-                        "Write error or short write writing to the DB dump file needed for MASTER <-> REPLICA synchronization: {error}"
-                    );
-                    self.drive_link(io, Event::Failed);
-                }
-            }
+            (Stage::Receiving, Some(spool)) => spool.write(bytes).map_err(|error| {
+                warn!(
+                    "Write error or short write writing to the DB dump file needed for MASTER <-> REPLICA synchronization: {error}"
+                );
+                Event::Failed
+            }),
             (Stage::Loading, None) => self.sync_feed(io, bytes),
-            _ => sync.early.extend_from_slice(bytes),
+            _ => {
+                sync.early.extend_from_slice(bytes);
+                Ok(())
+            }
         }
     }
 
     /// Handles the end of the snapshot's payload.
-    pub(super) fn on_payload_end(&mut self, io: &mut ShardIo) {
-        if self.guard_end(io)
-            && let Some(sync) = &mut self.replica.sync
-        {
+    pub(super) fn on_payload_end(&mut self) -> SyncStep {
+        self.guard_end()?;
+        if let Some(sync) = &mut self.sync {
             sync.ended = true;
-            self.sync_received(io);
+        }
+        Ok(())
+    }
+
+    /// Loads from the file until the shards apply backpressure.
+    fn sync_read(&mut self, io: &mut ShardIo, barriers: &mut Barriers) -> SyncStep {
+        let mut buffer = std::mem::take(&mut self.scratch);
+        buffer.resize(RECEIVE_BYTES, 0);
+        let mut step = Ok(());
+        while step.is_ok()
+            && let Some(sync) = &mut self.sync
+            && sync.stage == Stage::Loading
+            && sync.summary.is_none()
+            && !sync.loader.is_full()
+            && let Some(spool) = &mut sync.spool
+        {
+            step = match spool.read(&mut buffer) {
+                Ok(0) => self.sync_finish(io, barriers),
+                Ok(read) => self.sync_feed(io, &buffer[..read]),
+                Err(error) => {
+                    warn!("The temporary snapshot file cannot be read: {error}");
+                    Err(Event::Failed)
+                }
+            };
+        }
+        self.scratch = buffer;
+        step
+    }
+
+    fn sync_feed(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
+        let Some(sync) = &mut self.sync else { return Ok(()) };
+        sync.loader.feed(bytes).map_err(|error| sync.failure(&error.to_string()))?;
+        sync.post_parcels(io);
+        Ok(())
+    }
+
+    /// Handles a shard's result for a parcel of `bytes` bytes.
+    pub fn on_parcel_loaded(
+        &mut self,
+        io: &mut ShardIo,
+        barriers: &mut Barriers,
+        id: u64,
+        bytes: usize,
+        result: Result<(), String>,
+    ) -> SyncStep {
+        let Some(sync) = self.sync_of(id) else { return Ok(()) };
+        sync.loader.on_parcel_loaded(bytes);
+        result.map_err(|error| sync.failure(&error))?;
+        if sync.spool.is_some() && sync.summary.is_none() {
+            self.sync_read(io, barriers)
+        } else {
+            self.sync_install(io, barriers);
+            self.receive(io);
+            Ok(())
+        }
+    }
+
+    /// Ends the loader's input, which verifies that the snapshot is complete.
+    fn sync_finish(&mut self, io: &mut ShardIo, barriers: &mut Barriers) -> SyncStep {
+        let Some(sync) = &mut self.sync else { return Ok(()) };
+        sync.summary = Some(sync.loader.finish().map_err(|error| sync.failure(&error.to_string()))?);
+        sync.post_parcels(io);
+        self.sync_install(io, barriers);
+        Ok(())
+    }
+
+    /// Installs the snapshot if the shards have loaded all of it.
+    fn sync_install(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
+        let Some(sync) = &mut self.sync else { return };
+        if sync.stage != Stage::Loading || sync.summary.is_none() || !sync.loader.is_drained() {
+            return;
+        }
+        sync.stage = Stage::Installing;
+        let id = sync.id;
+        let database = sync.summary.unwrap_or_default().stream_database;
+        self.position_state = PositionState::Replacing { position: sync.position.clone(), database };
+        let took_ms = clock::unix_ms().saturating_sub(sync.started_ms);
+        let keys = sync.summary.unwrap_or_default().keys;
+        info!("Done loading RDB, keys loaded: {keys}, in {:.3} seconds", took_ms as f64 / 1000.0);
+        if sync.mode == Loading::Async {
+            info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
+        }
+        barriers.request(
+            io,
+            BarrierWork::FinishLoading { id },
+            Box::new(move |executor, io, _| executor.sync_installed(io)),
+        );
+    }
+
+    /// Aborts the sync in progress, if any. The shards drop what they have loaded before any later cut.
+    pub(super) fn sync_abort(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
+        let Some(sync) = self.sync.take() else { return };
+        self.guard.cancel();
+        if sync.is_on_shards() {
+            let id = sync.id;
+            self.aborting += 1;
+            barriers.request(
+                io,
+                BarrierWork::AbortLoading { id },
+                Box::new(|executor, io, _| {
+                    executor.replica.aborting -= 1;
+                    executor.try_finish_closing_link(io);
+                }),
+            );
+        }
+    }
+}
+
+impl ControlExecutor {
+    /// Passes the failure of a step to the link, which disconnects and aborts the sync.
+    pub(in crate::control) fn end_sync_if_failed(&mut self, io: &mut ShardIo, step: SyncStep) {
+        if let Err(end) = step {
+            self.drive_link(io, end);
+        }
+    }
+
+    /// Starts receiving to a file or loading, once all keys are counted and no command is in flight.
+    pub(in crate::control) fn sync_decide(&mut self, io: &mut ShardIo) {
+        match self.replica.choose_destination(&self.env.config, &self.primary) {
+            Ok(Destination::Undecided) => {}
+            Ok(Destination::Shards) => self.sync_load(io),
+            Ok(Destination::File { early }) => {
+                let step = self.replica.sync_store(io, &early);
+                self.end_sync_if_failed(io, step);
+                self.sync_received(io);
+                // Receiving was paused until the destination was known.
+                self.replica.receive(io);
+            }
+            Err(end) => self.drive_link(io, end),
         }
     }
 
     /// Advances to the next stage if all bytes have reached the file or the shards.
-    fn sync_received(&mut self, io: &mut ShardIo) {
+    pub(super) fn sync_received(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
         if !sync.ended {
             return;
@@ -248,23 +409,24 @@ impl Replication {
                     self.drive_link(io, Event::Failed);
                 }
             },
-            (Stage::Loading, None) => self.sync_finish(io),
+            (Stage::Loading, None) => {
+                let step = self.replica.sync_finish(io, &mut self.barriers);
+                self.end_sync_if_failed(io, step);
+            }
             _ => {}
         }
     }
 
-    // Loading
-
     /// Starts the load on all shards.
-    fn sync_load(&mut self, io: &mut ShardIo) {
+    pub(in crate::control) fn sync_load(&mut self, io: &mut ShardIo) {
         let own_id = self.primary.machine.stream().history().id().to_owned();
         let Some(sync) = &mut self.replica.sync else { return };
-        if self.shutdown.is_some() {
+        if self.shutdown.is_pending() {
             sync.stage = Stage::Postponed;
             return;
         }
         // As in Redis, old data may be served only if it is an earlier state of the same history.
-        let swaps = self.config.repl_diskless_load == DisklessLoad::Swapdb;
+        let swaps = self.env.config.repl_diskless_load == DisklessLoad::Swapdb;
         let same = sync.position.as_ref().is_some_and(|position| position.id == own_id);
         sync.mode = if swaps && same { Loading::Async } else { Loading::Blocking };
         sync.stage = Stage::Beginning;
@@ -274,25 +436,18 @@ impl Replication {
             info!("MASTER <-> REPLICA sync: Flushing old data");
             self.forget_position(io, PositionState::Dropped);
         }
-        self.barrier(
+        self.barriers.request(
             io,
             BarrierWork::BeginLoading { id, mode, flushes: !swaps },
-            Box::new(move |replication, io, _| replication.on_load_started(io, id)),
+            Box::new(move |executor, io, _| executor.on_load_started(io, id)),
         );
     }
 
-    /// Begins the load that a shutdown has postponed, if there is one.
-    pub(in crate::control) fn resume_sync(&mut self, io: &mut ShardIo) {
-        if self.replica.sync.as_ref().is_some_and(|sync| sync.stage == Stage::Postponed) {
-            self.sync_load(io);
-        }
-    }
-
     /// Records that the data no longer belongs to any history.
-    pub(super) fn forget_position(&mut self, io: &mut ShardIo, standing: PositionState) {
+    pub(super) fn forget_position(&mut self, io: &mut ShardIo, state: PositionState) {
         self.data_replaced(io);
-        self.replica.position_state = standing;
-        self.update_resume_position();
+        self.replica.position_state = state;
+        self.replica.update_resume_position(&self.primary);
         self.drive_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset: 0 });
     }
 
@@ -303,157 +458,35 @@ impl Replication {
         sync.stage = Stage::Loading;
         let early = std::mem::take(&mut sync.early);
         if sync.spool.is_some() {
-            self.sync_read(io);
+            let step = self.replica.sync_read(io, &mut self.barriers);
+            self.end_sync_if_failed(io, step);
         } else {
-            self.sync_feed(io, &early);
+            let step = self.replica.sync_feed(io, &early);
+            self.end_sync_if_failed(io, step);
             self.sync_received(io);
-            self.receive(io);
+            self.replica.receive(io);
         }
-    }
-
-    /// Loads from the file until the shards apply backpressure.
-    fn sync_read(&mut self, io: &mut ShardIo) {
-        let mut buffer = std::mem::take(&mut self.replica.scratch);
-        buffer.resize(RECEIVE_BYTES, 0);
-        while let Some(sync) = &mut self.replica.sync
-            && sync.stage == Stage::Loading
-            && sync.summary.is_none()
-            && !sync.loader.is_full()
-            && let Some(spool) = &mut sync.spool
-        {
-            match spool.read(&mut buffer) {
-                Ok(0) => self.sync_finish(io),
-                Ok(read) => self.sync_feed(io, &buffer[..read]),
-                Err(error) => {
-                    warn!("The temporary snapshot file cannot be read: {error}");
-                    self.drive_link(io, Event::Failed);
-                }
-            }
-        }
-        self.replica.scratch = buffer;
-    }
-
-    fn sync_feed(&mut self, io: &mut ShardIo, bytes: &[u8]) {
-        let Some(sync) = &mut self.replica.sync else { return };
-        match sync.loader.feed(bytes) {
-            Ok(()) => self.sync_post(io),
-            Err(error) => self.sync_failed(io, &error.to_string()),
-        }
-    }
-
-    /// Posts the ready parcels to the shards.
-    fn sync_post(&mut self, io: &mut ShardIo) {
-        let Some(Sync { id, loader, .. }) = &mut self.replica.sync else { return };
-        let id = *id;
-        while let Some((shard, parcel)) = loader.ready.pop_front() {
-            io.post(shard, Message::order(Order::Load { id, parcel }));
-        }
-    }
-
-    /// Handles a shard's result for a parcel of `bytes` bytes.
-    pub(in crate::control) fn on_parcel_loaded(
-        &mut self,
-        io: &mut ShardIo,
-        id: u64,
-        bytes: usize,
-        result: Result<(), String>,
-    ) {
-        let Some(sync) = self.replica.sync_of(id) else { return };
-        sync.loader.on_parcel_loaded(bytes);
-        if let Err(error) = result {
-            return self.sync_failed(io, &error);
-        }
-        if sync.spool.is_some() && sync.summary.is_none() {
-            self.sync_read(io);
-        } else {
-            self.sync_install(io);
-            self.receive(io);
-        }
-    }
-
-    /// Ends the loader's input, which verifies that the snapshot is complete.
-    fn sync_finish(&mut self, io: &mut ShardIo) {
-        let Some(sync) = &mut self.replica.sync else { return };
-        match sync.loader.finish() {
-            Ok(summary) => {
-                sync.summary = Some(summary);
-                self.sync_post(io);
-                self.sync_install(io);
-            }
-            Err(error) => self.sync_failed(io, &error.to_string()),
-        }
-    }
-
-    #[cold]
-    fn sync_failed(&mut self, io: &mut ShardIo, error: &str) {
-        let Some(sync) = &self.replica.sync else { return };
-        let from = if sync.spool.is_some() { "disk" } else { "socket" };
-        warn!("Failed trying to load the MASTER synchronization DB from {from}: {error}");
-        self.drive_link(io, Event::Failed);
-    }
-
-    // Installing
-
-    /// Installs the snapshot if the shards have loaded all of it.
-    fn sync_install(&mut self, io: &mut ShardIo) {
-        let Some(sync) = &mut self.replica.sync else { return };
-        if sync.stage != Stage::Loading || sync.summary.is_none() || !sync.loader.is_drained() {
-            return;
-        }
-        sync.stage = Stage::Installing;
-        let id = sync.id;
-        let database = sync.summary.unwrap_or_default().stream_database;
-        self.replica.position_state = PositionState::Replacing { position: sync.position.clone(), database };
-        let took_ms = clock::unix_ms().saturating_sub(sync.started_ms);
-        let keys = sync.summary.unwrap_or_default().keys;
-        info!("Done loading RDB, keys loaded: {keys}, in {:.3} seconds", took_ms as f64 / 1000.0);
-        if sync.mode == Loading::Async {
-            info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
-        }
-        self.barrier(
-            io,
-            BarrierWork::FinishLoading { id },
-            Box::new(move |replication, io, _| replication.sync_installed(io)),
-        );
     }
 
     /// Resumes replication once the loaded data has replaced the old.
     fn sync_installed(&mut self, io: &mut ShardIo) {
         let Some((Position { id, offset }, database)) = self.replica.position_state.replaced() else { return };
         self.data_replaced(io);
-        self.on_data_synchronised();
-        self.forget_inherited();
+        self.files.on_data_synchronised(&self.env.config);
+        self.migrations.forget_inherited(&mut self.replica);
         self.drive_primary(io, PrimaryEvent::NewHistory { id, offset });
-        self.reset_stream_to(offset, database);
+        self.replica.reset_stream_to(&self.env.config, offset, database);
         self.replica.sync = None;
-        self.take_early_stream();
+        self.replica.take_early_stream();
         self.replica.note_in_sync();
         self.drive_link(io, Event::Installed);
         if self.replica.is_streaming() {
             self.apply_stream(io);
-            self.receive(io);
+            self.replica.receive(io);
         } else {
             // The shards assumed that the link was up when they installed the snapshot.
-            self.order_all(io, || Order::LinkIsUp(false));
+            order_all(io, || Order::LinkIsUp(false));
         }
         self.try_finish_closing_link(io);
-    }
-
-    /// Aborts the sync in progress, if any. The shards drop what they have loaded before any later cut.
-    pub(super) fn sync_abort(&mut self, io: &mut ShardIo) {
-        let Some(sync) = self.replica.sync.take() else { return };
-        self.replica.guard.cancel();
-        if sync.is_on_shards() {
-            let id = sync.id;
-            self.replica.aborting += 1;
-            self.barrier(
-                io,
-                BarrierWork::AbortLoading { id },
-                Box::new(|replication, io, _| {
-                    replication.replica.aborting -= 1;
-                    replication.try_finish_closing_link(io);
-                }),
-            );
-        }
     }
 }

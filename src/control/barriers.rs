@@ -1,0 +1,51 @@
+//! The queue of barriers: work that all shards do at one logical moment.
+//!
+//! Invariants
+//! - One barrier runs at a time, in request order.
+//! - A continuation runs only when shard 0 reports that its barrier has passed, never during the request.
+
+use std::collections::VecDeque;
+
+use super::ControlExecutor;
+use crate::shard::barrier::BarrierWork;
+use crate::shard::orders::Order;
+use crate::shard::{Hold, Message, ShardIo};
+
+/// A continuation that runs after a barrier. It receives the number of the first batch after the barrier.
+type AfterBarrier = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, u64)>;
+
+#[derive(Default)]
+pub struct Barriers {
+    /// Barriers that have not started yet.
+    queued: VecDeque<(BarrierWork, AfterBarrier)>,
+    /// The continuation of the barrier in progress.
+    running: Option<AfterBarrier>,
+}
+
+impl Barriers {
+    /// Runs `work` on all shards at one logical moment, then calls `after` with the number of the first batch after it.
+    pub fn request(&mut self, io: &mut ShardIo, work: BarrierWork, after: AfterBarrier) {
+        self.queued.push_back((work, after));
+        self.start_next(io);
+    }
+
+    /// Ends a write pause. This takes a barrier, because the barrier that pauses writers may still be queued.
+    pub fn resume_writes(&mut self, io: &mut ShardIo, why: Hold) {
+        self.request(io, BarrierWork::HoldWrites { why, hold: false }, Box::new(|_, _, _| ()));
+    }
+
+    /// Ends the barrier in progress and returns its continuation. Run it, then call [`Self::start_next`].
+    pub fn finish(&mut self) -> Option<AfterBarrier> {
+        self.running.take()
+    }
+
+    /// Starts the oldest queued barrier, unless a barrier is in progress.
+    pub fn start_next(&mut self, io: &mut ShardIo) {
+        if self.running.is_none()
+            && let Some((work, after)) = self.queued.pop_front()
+        {
+            self.running = Some(after);
+            io.post(0, Message::order(Order::PassBarrier(work)));
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The imports and key removals that a replica learns of from its primary's stream, and finishes after a promotion.
+
+use std::mem;
+
+use tracing::warn;
+
+use super::{INHERITED, Migrations};
+use crate::control::cluster::ClusterSide;
+use crate::control::order_all;
+use crate::control::replication::replica::io::ReplicaSide;
+use crate::shard::ShardIo;
+use crate::shard::orders::Order;
+use crate::slots::{SlotSet, Topology};
+
+impl Migrations {
+    /// Applies the slot notes that have been read from the primary's stream or the append-only file.
+    pub(super) fn read_slot_notes(&mut self, replica: &mut ReplicaSide) {
+        let notes = mem::take(&mut replica.applier.migration_notes);
+        for note in notes.iter().filter(|_| self.is_in_cluster) {
+            self.inherited.take_note(&note.args());
+            self.hidden_is_outdated = true;
+        }
+    }
+
+    /// Forgets the primary's unfinished removals, because the notes that end them may never arrive.
+    ///
+    /// A restarted primary, for example, does not log the end of a removal from its previous run. A removal that is
+    /// still running is announced again.
+    pub fn forget_inherited_removals(&mut self, replica: &mut ReplicaSide) {
+        self.read_slot_notes(replica);
+        self.inherited.take_removals();
+    }
+
+    /// Forgets the primary's imports and removals, after a full sync or a change of the replication ID.
+    pub fn forget_inherited(&mut self, replica: &mut ReplicaSide) {
+        self.forget_inherited_removals(replica);
+        self.inherited.forget_imports();
+        self.hidden_is_outdated = true;
+    }
+
+    /// Finishes the removals that the former primary had begun. Slots that accept writes here keep their keys.
+    ///
+    /// Must be called during the promotion, when the old stream is fully applied and all keys are still locked.
+    pub fn resume_inherited_removals(
+        &mut self,
+        io: &mut ShardIo,
+        replica: &mut ReplicaSide,
+        cluster: Option<&ClusterSide>,
+    ) {
+        self.read_slot_notes(replica);
+        let slots = self.inherited.take_removals();
+        let Some(cluster) = cluster.filter(|_| !slots.is_empty()) else { return };
+        let topology = cluster.machine.topology();
+        let is_foreign = |slot: &u16| topology.owner(*slot).is_some_and(|owner| owner != Topology::MYSELF);
+        let slots: SlotSet =
+            slots.iter().filter(is_foreign).filter(|slot| !topology.importing.contains_key(slot)).collect();
+        order_all(io, || Order::DropSlots(slots.clone()));
+    }
+
+    /// Removes the keys of inherited imports, which can never complete. Call it only on a primary that has loaded its
+    /// files and is not changing its role.
+    pub(super) fn purge_inherited(&mut self, io: &mut ShardIo, cluster: &mut ClusterSide) {
+        let Migrations { inherited, purging, topology, .. } = &*self;
+        if inherited.is_empty() || purging.is_some() || topology.primary.is_some() {
+            return;
+        }
+        if !self.follow_topology(cluster) {
+            return;
+        }
+        let inherited = mem::take(&mut self.inherited);
+        // Keep slots that are being imported key by key. Keys that MIGRATE has moved exist nowhere else.
+        let manual_imports = &self.topology.importing;
+        let slots = self.purge(io, INHERITED, inherited.slots().filter(|slot| !manual_imports.contains_key(slot)));
+        if !slots.is_empty() {
+            warn!("The import of {} slots was interrupted: their keys are removed.", slots.len());
+        }
+        self.purging = Some(slots);
+    }
+}

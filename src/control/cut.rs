@@ -1,0 +1,82 @@
+//! Starts a snapshot on all shards at one logical moment, for a file or for replicas, and reports where it was cut.
+//!
+//! Invariants
+//! - On a replica, the primary's stream is paused and fully applied at the cut, so the cut has an exact offset.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::ControlExecutor;
+use super::barriers::Barriers;
+use crate::base::{clock, memory};
+use crate::config::Config;
+use crate::journal::stream::CutAt;
+use crate::shard::ShardIo;
+use crate::shard::barrier::BarrierWork;
+use crate::shard::orders::CutStats;
+use crate::snapshot::{SnapshotFormat, SnapshotHeader};
+
+/// The snapshot to start.
+pub struct CutRequest {
+    pub id: u64,
+    pub format: SnapshotFormat,
+    /// The shards log writes from the cut on.
+    pub logs: bool,
+}
+
+/// The position of a snapshot's cut, and metadata about the data set at that point.
+pub struct Cut {
+    pub at: CutAt,
+    pub header: SnapshotHeader,
+    /// The number of changes to the data since the process started.
+    pub changes: u64,
+}
+
+/// A continuation that runs when a snapshot is cut.
+type WhenCut = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, Cut)>;
+
+impl CutRequest {
+    /// Queues the barrier that cuts the snapshot.
+    fn queue(self, io: &mut ShardIo, config: &Config, barriers: &mut Barriers, then: WhenCut) {
+        let CutRequest { id, format, logs } = self;
+        let stats = Arc::new(CutStats::new(config.databases as usize));
+        let begin = BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone() };
+        let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
+            let at = if executor.replica.is_held() && executor.roles.is_replica(&executor.replica) {
+                let offset = executor.primary.machine.stream().offset();
+                CutAt::Offset { offset, db: executor.replica.stream.database().into() }
+            } else {
+                CutAt::Number(number)
+            };
+            let header = SnapshotHeader {
+                unix_s: clock::unix_ms() / 1000,
+                used_memory: memory::used_bytes(),
+                databases: executor.env.config.databases,
+                shards: io.shards() as u32,
+                sizes: stats.sizes(),
+                libraries: stats.libraries.get().cloned().unwrap_or_default(),
+            };
+            then(executor, io, Cut { at, header, changes: stats.changes.load(Ordering::Relaxed) });
+        };
+        barriers.request(io, begin, Box::new(after));
+    }
+}
+
+impl ControlExecutor {
+    /// Starts a snapshot on all shards. A replica first pauses its primary's stream and waits until everything is
+    /// applied.
+    pub(super) fn take_snapshot(&mut self, io: &mut ShardIo, request: CutRequest, then: WhenCut) {
+        if self.roles.is_replica(&self.replica) {
+            let then: WhenCut = Box::new(move |executor, io, cut| {
+                then(executor, io, cut);
+                executor.release_stream(io);
+            });
+            self.hold_stream(
+                io,
+                Box::new(move |executor, io| request.queue(io, &executor.env.config, &mut executor.barriers, then)),
+            );
+        } else {
+            request.queue(io, &self.env.config, &mut self.barriers, then);
+        }
+    }
+}

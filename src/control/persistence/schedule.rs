@@ -1,0 +1,244 @@
+//! Decides when a save or a rewrite starts: on a client's command, at a save point, after growth, or as a retry.
+//!
+//! Invariants
+//! - No snapshot starts while another one runs or while the data set is being loaded.
+//! - After a failed load, only an explicit command may replace the files.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use tracing::info;
+
+use super::{Files, Purpose, Saved};
+use crate::base::clock;
+use crate::commands::Error;
+use crate::config::Config;
+use crate::control::replication::primary::io::PrimarySide;
+use crate::control::replication::replica::io::ReplicaSide;
+use crate::control::{ControlExecutor, Env};
+use crate::persistence::schedule;
+use crate::shard::barrier::BarrierWork;
+use crate::shard::control::SaveOrder;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::{Hold, ShardIo, Shared};
+
+const SAVING: Error = Error::text("ERR Background save already in progress");
+const REWRITING: Error = Error::text("ERR Background append only file rewriting already in progress");
+const NO_REWRITE: Error =
+    Error::text("ERR Can't execute an AOF background rewriting. Please check the server logs for more information.");
+const BUSY: Error = Error::text(
+    "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.",
+);
+
+/// Returns the number of changes since the last snapshot. It may be slightly stale.
+fn unsaved_changes(shared: &Shared) -> u64 {
+    shared.changes().saturating_sub(shared.saved_changes.load(Ordering::Relaxed))
+}
+
+impl Files {
+    /// Whether a snapshot for a file can begin now.
+    fn may_save(&self, primary: &PrimarySide, replica: &ReplicaSide) -> bool {
+        primary.machine.may_save() && !self.is_loading(replica)
+    }
+
+    /// Whether the data set is incomplete, so that a snapshot of it would replace a good file with a worse one.
+    pub fn is_loading(&self, replica: &ReplicaSide) -> bool {
+        self.is_restoring() || replica.is_loading()
+    }
+
+    /// Whether a load is in progress or has failed. The files then hold more than memory, so only an explicit command
+    /// may replace them.
+    pub fn lacks_data(&self, replica: &ReplicaSide) -> bool {
+        self.is_loading(replica) || replica.has_dropped_data()
+    }
+
+    /// Schedules a save of `dump.rdb`, which the next [`ControlExecutor::start_scheduled_save`] starts.
+    pub fn schedule_save(&mut self) {
+        self.is_save_scheduled = true;
+    }
+
+    pub fn unschedule_saves(&mut self) {
+        (self.is_save_scheduled, self.is_rewrite_scheduled) = (false, false);
+    }
+
+    /// Schedules a save if a save point is due, and a rewrite if the append-only file has grown enough.
+    fn schedule_due_saves(&mut self, env: &Env) {
+        let now_s = clock::unix_ms() / 1000;
+        let age_s = now_s.saturating_sub(env.shared.last_save_s.load(Ordering::Relaxed));
+        if self.save_retry.is_allowed(now_s)
+            && let Some(point) = schedule::due_save_point(&env.config.save.0, unsaved_changes(&env.shared), age_s)
+        {
+            info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
+            self.is_save_scheduled = true;
+        }
+        if self.rewrite_retry.is_allowed(now_s)
+            && let Some(log) = self.log.as_ref().filter(|log| log.has_base)
+            && let Some(growth) = schedule::due_rewrite(&env.config, log.size, log.base_size)
+        {
+            info!("Starting automatic rewriting of AOF on {growth}% growth");
+            self.is_rewrite_scheduled = true;
+        }
+    }
+
+    /// Whether to save even though no save point is due. This is needed after a full sync, which counts as no change,
+    /// and after a failed save, which blocks the writes that would make a point due.
+    fn is_renewal_due(&self, config: &Config) -> bool {
+        let has_failed = self.stats.last_save.is_some_and(|(is_well, _)| !is_well);
+        let is_needed = self.snapshot_is_stale || has_failed && !config.save.0.is_empty();
+        is_needed && self.save_retry.is_allowed(clock::unix_ms() / 1000)
+    }
+
+    /// Notes that a full synchronisation is complete. Even without save points, the next start would load a `dump.rdb`.
+    pub fn on_data_synchronised(&mut self, config: &Config) {
+        self.snapshot_is_stale = !config.save.0.is_empty() || Path::new(&config.dbfilename).exists();
+    }
+}
+
+impl ControlExecutor {
+    /// Handles BGSAVE and BGREWRITEAOF, which are answered once started or scheduled.
+    pub fn on_save(&mut self, io: &mut ShardIo, order: SaveOrder, answer: Answer<Result<&'static str, Error>>) {
+        self.preempt_automatic_save(io);
+        let may_begin = self.files.may_save(&self.primary, &self.replica);
+        let reply = match (order, &self.files.saving) {
+            (SaveOrder::Save { .. }, Some(saving)) if saving.purpose == Purpose::Rdb => Err(SAVING),
+            (SaveOrder::Rewrite, Some(saving)) if saving.purpose == Purpose::Base => Err(REWRITING),
+            (SaveOrder::Save { schedules: false }, _) if !may_begin => Err(BUSY),
+            (SaveOrder::Save { .. }, _) if !may_begin => {
+                self.files.is_save_scheduled = true;
+                Ok("Background saving scheduled")
+            }
+            (SaveOrder::Save { .. }, _) => {
+                self.begin_saving(io, Purpose::Rdb, None);
+                Ok("Background saving started")
+            }
+            (SaveOrder::Rewrite, _) if !may_begin => {
+                self.files.is_rewrite_scheduled = true;
+                Ok("Background append only file rewriting scheduled")
+            }
+            (SaveOrder::Rewrite, _) => {
+                self.begin_rewriting(io).map(|()| "Background append only file rewriting started")
+            }
+        };
+        answer.send(io, reply);
+    }
+
+    /// Handles SAVE, or DEBUG RELOAD if `reloads` is set. Answers on completion.
+    pub fn save_now(&mut self, io: &mut ShardIo, reloads: bool, answer: Answer<Saved>) {
+        self.preempt_automatic_save(io);
+        if !self.files.may_save(&self.primary, &self.replica) {
+            return answer.send(io, Err(SAVING));
+        }
+        if !reloads {
+            return self.begin_saving(io, Purpose::Rdb, Some(answer));
+        }
+        if self.replica.is_held() {
+            return answer.send(io, Err(Error::text("ERR The node is busy, try again")));
+        }
+        // Pause writes, because any made between the snapshot and its loading would be lost.
+        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, _| {
+            let begin = move |executor: &mut ControlExecutor, io: &mut ShardIo| {
+                executor.preempt_automatic_save(io);
+                if executor.files.may_save(&executor.primary, &executor.replica) {
+                    return executor.begin_saving(io, Purpose::Reload, Some(answer));
+                }
+                executor.end_reloading(io);
+                answer.send(io, Err(SAVING));
+            };
+            executor.hold_stream(io, Box::new(begin));
+        };
+        self.barriers.request(io, BarrierWork::HoldWrites { why: Hold::Reload, hold: true }, Box::new(then));
+    }
+
+    /// Resumes the writes that DEBUG RELOAD paused.
+    pub(super) fn end_reloading(&mut self, io: &mut ShardIo) {
+        self.release_stream(io);
+        self.barriers.resume_writes(io, Hold::Reload);
+    }
+
+    /// Abandons a snapshot that the node started on its own, so that it does not block a client's request.
+    fn preempt_automatic_save(&mut self, io: &mut ShardIo) {
+        if self.files.saving.as_ref().is_some_and(|saving| saving.is_preemptible) && !self.shutdown.is_pending() {
+            self.cancel_save(io, "a client requested a save");
+        }
+    }
+
+    fn begin_rewriting(&mut self, io: &mut ShardIo) -> Result<(), Error> {
+        self.files.is_rewrite_scheduled = false;
+        if self.files.log.is_none() {
+            self.files.start_aof(io, &self.env, &self.primary);
+            self.files.log.as_ref().ok_or(NO_REWRITE)?;
+            self.files.rewrites_only = !self.env.config.appendonly;
+        }
+        self.begin_saving(io, Purpose::Base, None);
+        Ok(())
+    }
+
+    /// Starts a scheduled rewrite or save, if possible.
+    pub fn start_scheduled_save(&mut self, io: &mut ShardIo) {
+        if !self.files.may_save(&self.primary, &self.replica) {
+            return;
+        }
+        let awaits_data = self.replica.awaits_data();
+        let files = &mut self.files;
+        let begins_log = files.log.as_ref().is_some_and(|log| !log.has_base)
+            && !awaits_data
+            && files.rewrite_retry.is_allowed(clock::unix_ms() / 1000);
+        if begins_log || std::mem::take(&mut files.is_rewrite_scheduled) {
+            // No client waits for the error, and it has been logged.
+            let _ = self.begin_rewriting(io);
+        } else if std::mem::take(&mut files.is_save_scheduled) {
+            self.begin_saving(io, Purpose::Rdb, None);
+        }
+    }
+
+    /// Runs the periodic persistence work, ten times per second.
+    pub fn on_files_timer(&mut self, io: &mut ShardIo) {
+        if self.files.lacks_data(&self.replica) && self.shutdown.awaits_final_snapshot() {
+            // A full synchronisation began while the final snapshot waited for its turn.
+            self.on_final_snapshot(io, &Ok(()));
+        }
+        if self.files.hold_for_disk(io, &self.env.shared, &self.primary) {
+            self.catch_up(io);
+        }
+        if let Some(restore) = &mut self.files.restore {
+            restore.log_progress();
+        }
+        let may_schedule = !self.shutdown.is_pending() && !self.files.lacks_data(&self.replica);
+        if may_schedule && self.files.may_save(&self.primary, &self.replica) {
+            self.files.schedule_due_saves(&self.env);
+        }
+        self.start_scheduled_save(io);
+        if may_schedule
+            && self.files.may_save(&self.primary, &self.replica)
+            && self.files.is_renewal_due(&self.env.config)
+        {
+            self.begin_saving(io, Purpose::Rdb, None);
+            if let Some(saving) = &mut self.files.saving {
+                saving.is_preemptible = true;
+            }
+        }
+        self.pump_aof(io);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_save_is_renewed_only_with_save_points() {
+        let (mut files, mut config) = (Files::default(), Config::default());
+        assert!(!config.save.0.is_empty() && !files.is_renewal_due(&config));
+        files.stats.last_save = Some((false, 0));
+        assert!(files.is_renewal_due(&config));
+        config.save.0.clear();
+        assert!(!files.is_renewal_due(&config));
+    }
+
+    #[test]
+    fn a_full_sync_makes_a_save_due() {
+        let (mut files, config) = (Files::default(), Config::default());
+        files.on_data_synchronised(&config);
+        assert!(files.is_renewal_due(&config));
+    }
+}

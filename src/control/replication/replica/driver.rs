@@ -1,0 +1,244 @@
+//! Drives the link to the primary and applies its stream: socket events go in, and the link's actions reach the shards,
+//! the node's own stream and the files.
+//!
+//! Invariants
+//! - Every stream byte handed to the shards is appended to this node's backlog in the same tick.
+//! - A link has ended only when everything that it delivered is applied, and any snapshot is installed or dropped.
+
+use super::apply::Stop;
+use super::io::WhenDrained;
+use super::link::{Action, Event};
+use super::position_state::PositionState;
+use super::stream::Stream;
+use crate::control::ControlExecutor;
+use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::runtime::Event as SocketEvent;
+use crate::shard::ShardIo;
+
+impl ControlExecutor {
+    /// Ends the link as far as possible, if a role change has asked for that.
+    pub(in crate::control) fn try_finish_closing_link(&mut self, io: &mut ShardIo) {
+        if !self.replica.may_close() {
+            return;
+        }
+        if self.replica.drop_link(io, &self.env.config, &self.primary, &mut self.barriers) {
+            self.note_link_state(io);
+        }
+        self.replica.confirm_close(io, self.primary.has_backlog());
+    }
+
+    /// Passes an event to the link and carries out the resulting actions.
+    pub(in crate::control) fn drive_link(&mut self, io: &mut ShardIo, event: Event<'_>) {
+        let now_ms = self.replica.now_ms();
+        let Some(link) = &mut self.replica.link else { return };
+        let mut actions = std::mem::take(&mut self.replica.actions);
+        link.handle(event, now_ms, &mut actions);
+        self.run_link_actions(io, &mut actions, &[]);
+    }
+
+    fn run_link_actions(&mut self, io: &mut ShardIo, actions: &mut Vec<Action>, input: &[u8]) {
+        for action in actions.drain(..) {
+            match action {
+                Action::Connect => self.replica.connect(io, &self.env),
+                Action::Send(bytes) => self.replica.send(io, &bytes),
+                Action::Close => self.replica.disconnect(io, &self.env.config, &self.primary, &mut self.barriers),
+                Action::HangUp => self.replica.hang_up(io),
+                Action::Continue { new_id } => self.continue_stream(io, new_id),
+                Action::FullResync(position) => self.replica.on_sync_announced(&self.env.config, position),
+                Action::Begin { size } => self.replica.on_payload_start(io, size),
+                Action::Payload(range) => {
+                    let step = self.replica.on_payload(io, &input[range]);
+                    self.end_sync_if_failed(io, step);
+                }
+                Action::End => match self.replica.on_payload_end() {
+                    Ok(()) => self.sync_received(io),
+                    Err(end) => self.drive_link(io, end),
+                },
+                Action::Failover { accepted } => self.drive_primary(io, PrimaryEvent::FailoverAnswered { accepted }),
+            }
+        }
+        self.replica.actions = std::mem::take(actions);
+        self.note_link_state(io);
+    }
+
+    /// Notifies the shards and the primary's state machine when the link goes up or down.
+    fn note_link_state(&mut self, io: &mut ShardIo) {
+        if let Some(up) = self.replica.publish_link_state(io, &self.env.shared) {
+            self.drive_primary(io, PrimaryEvent::Upstream { up });
+        }
+    }
+
+    /// Handles an event on the primary's socket. `ReplicaSide::has` must be true for the socket.
+    pub fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
+        match event {
+            SocketEvent::Connected { error: None, .. } => {
+                self.drive_link(io, Event::Connected);
+                self.replica.receive(io);
+            }
+            SocketEvent::Connected { error: Some(error), .. } => {
+                self.drive_link(io, Event::ConnectFailed(&error.to_string()));
+            }
+            SocketEvent::ReceivedInto { buffer, .. } => self.received(io, buffer),
+            SocketEvent::Ended { error, .. } => {
+                let error = error.map(|error| error.to_string());
+                self.drive_link(io, Event::Ended(error.as_deref()));
+            }
+            SocketEvent::SendFailed { error, .. } => self.drive_link(io, Event::Ended(Some(&error.to_string()))),
+            SocketEvent::Sent { .. }
+            | SocketEvent::SentPart { .. }
+            | SocketEvent::Received { .. }
+            | SocketEvent::Stopped { .. }
+            | SocketEvent::Accepted { .. }
+            | SocketEvent::AcceptFailed { .. }
+            | SocketEvent::Readable { .. } => {}
+        }
+    }
+
+    fn received(&mut self, io: &mut ShardIo, buffer: Vec<u8>) {
+        self.replica.note_received(buffer.len());
+        let now_ms = self.replica.now_ms();
+        if self.replica.is_streaming() {
+            self.replica.stream.put_back(buffer);
+            if let Some(link) = &mut self.replica.link {
+                link.record_activity(now_ms);
+            }
+            self.apply_stream(io);
+        } else {
+            self.take_input(io, buffer);
+        }
+        self.replica.receive(io);
+    }
+
+    /// Feeds the link the input that precedes the stream.
+    fn take_input(&mut self, io: &mut ShardIo, mut input: Vec<u8>) {
+        let now_ms = self.replica.now_ms();
+        let mut start = 0;
+        while let Some(link) = &mut self.replica.link
+            && link.takes_input()
+        {
+            let mut actions = std::mem::take(&mut self.replica.actions);
+            let consumed = link.handle(Event::Input(&input[start..]), now_ms, &mut actions);
+            let had_actions = !actions.is_empty();
+            self.run_link_actions(io, &mut actions, &input[start..]);
+            start += consumed;
+            if consumed == 0 && !had_actions {
+                break;
+            }
+            if !self.replica.is_connected() {
+                return; // the link closed the connection
+            }
+        }
+        input.drain(..start);
+        if self.replica.is_streaming() {
+            self.replica.stream.feed(&input);
+            self.apply_stream(io);
+        } else {
+            self.replica.input = input;
+        }
+    }
+
+    /// Resumes the stream after a successful partial resync.
+    fn continue_stream(&mut self, io: &mut ShardIo, new_id: Option<String>) {
+        let history = self.primary.machine.stream().history();
+        let (id, offset) = (new_id.unwrap_or_else(|| history.id().to_owned()), history.offset());
+        let database = self.replica.stream.database();
+        if id == history.id() {
+            self.migrations.forget_inherited_removals(&mut self.replica);
+        } else {
+            self.migrations.forget_inherited(&mut self.replica);
+        }
+        self.drive_primary(io, PrimaryEvent::Continued { id, offset });
+        self.replica.reset_stream_to(&self.env.config, offset, database);
+        self.replica.take_early_stream();
+        self.replica.note_in_sync();
+    }
+
+    /// Pauses the stream. `then` runs once everything taken from it is applied.
+    pub fn hold_stream(&mut self, io: &mut ShardIo, then: WhenDrained) {
+        self.replica.holds += 1;
+        self.replica.when_drained.push(then);
+        self.run_if_drained(io);
+    }
+
+    fn run_if_drained(&mut self, io: &mut ShardIo) {
+        if self.replica.applier.is_idle() {
+            std::mem::take(&mut self.replica.when_drained).into_iter().for_each(|then| then(self, io));
+        }
+    }
+
+    /// Undoes one [`ControlExecutor::hold_stream`].
+    pub fn release_stream(&mut self, io: &mut ShardIo) {
+        self.replica.holds -= 1;
+        if !self.replica.is_held() {
+            self.catch_up(io);
+        }
+    }
+
+    /// Resumes applying the units that were left in the stream.
+    pub(in crate::control) fn catch_up(&mut self, io: &mut ShardIo) {
+        if self.replica.has_pending_units && self.replica.is_streaming() {
+            self.apply_stream(io);
+            self.replica.receive(io);
+        }
+    }
+
+    /// Hands the available units to the shards.
+    pub(in crate::control) fn apply_stream(&mut self, io: &mut ShardIo) {
+        if self.replica.is_held() || self.files.is_disk_lagging() {
+            self.replica.has_pending_units = true;
+            return;
+        }
+        let replica = &mut self.replica;
+        let result = replica.applier.take(&mut replica.stream);
+        replica.has_pending_units = matches!(result, Ok(Stop::Busy));
+        let mut stream = std::mem::replace(&mut self.replica.stream, Stream::new(0, 0));
+        stream.drain(|piece| self.drive_primary(io, PrimaryEvent::Stream(piece)));
+        self.replica.stream = stream;
+        self.replica.post_ready(io);
+        self.acknowledge_if_due(io);
+        match result {
+            Err(error) if self.files.is_restoring() => {
+                self.files.cannot_restore(self.replica.stream.pending_file_bytes(), &error)
+            }
+            Err(error) => self.drive_link(io, Event::Refused(&error.to_string())),
+            Ok(_) => {}
+        }
+    }
+
+    /// Resumes everything that waited for more of the stream to be applied.
+    pub(in crate::control) fn on_applied(&mut self, io: &mut ShardIo) {
+        self.acknowledge_if_due(io);
+        self.catch_up(io);
+        if self.replica.applier.is_idle() {
+            self.run_if_drained(io);
+            self.sync_decide(io);
+            self.try_finish_closing_link(io);
+        }
+        if self.files.is_restoring() {
+            if self.replica.has_pending_units {
+                self.apply_stream(io);
+            }
+            self.continue_restore(io);
+        }
+    }
+
+    /// Sends a requested acknowledgement once its offset is applied, and handles failed commands.
+    fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
+        if self.replica.applier.take_acknowledgement() {
+            let applied = self.replica.applier.applied();
+            self.drive_link(io, Event::Acknowledge { applied });
+        }
+        self.replica.check_propagation_errors(&self.env.config);
+        // On a writable replica, local writes can make commands fail and the data differs anyway. As in Redis, the
+        // stream continues.
+        if let Some(failure) = self.replica.applier.take_failure()
+            && (self.env.config.replica_read_only || !failure.may_depend_on_data())
+            // Failures of a load were judged when they were reported.
+            && !self.files.is_restoring()
+        {
+            // The data has diverged.
+            self.forget_position(io, PositionState::Diverged);
+            self.drive_link(io, Event::Refused(&failure.to_string()));
+        }
+    }
+}
