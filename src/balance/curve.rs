@@ -11,32 +11,36 @@ use super::model::Model;
 /// The best count has the lowest CPU time per request among the counts that reach this fraction of the highest
 /// throughput.
 const ENOUGH: f64 = 0.94;
-/// The headroom factor for an open-loop load, so that none of it is dropped.
+/// The factor by which an open-loop demand is raised before the prediction, so that the chosen count drops no requests.
 const OPEN_HEADROOM: f64 = 1.08;
 /// Distances between two shard counts, as the logarithm of their ratio. The weight of a measurement falls to 1/e over
 /// `REACH`, and counts closer than `NEAR` are treated as equal.
 const REACH: f64 = 0.25;
 const NEAR: f64 = 0.1;
-/// The relative model error of which half is attributed to noise, for throughput and for CPU time per request.
+/// The size of a relative prediction error at which half of it is treated as noise. The first constant is for
+/// throughput, and the second for CPU time per request.
 const RATE_NOISE: f64 = 0.05;
 const COST_NOISE: f64 = 0.02;
-/// The model's error in the gain from more shards, as an exponent of the shard count, for clients with no think time.
-/// `GAIN_BIAS` is the mean. One third of the curves lie `GAIN_ERROR` above it, and one third below.
+/// The uncertainty in the predicted gain from more shards. A curve's throughput is multiplied by `shards^e`, where `e`
+/// is `GAIN_BIAS` for one third of the curves, and `GAIN_ERROR` higher or lower for the other thirds. The exponent
+/// applies in full to clients with no think time, and shrinks as their think time grows.
 const GAIN_BIAS: f64 = 0.01;
 const GAIN_ERROR: f64 = 0.02;
-/// The residual error in a curve's throughput and CPU time per request.
+/// The relative error that remains in a curve's throughput and CPU time per request after correction. It softens the
+/// tolerance limit in [`Curves::probability`].
 const RATE_BLUR: f64 = 0.05;
 const COST_BLUR: f64 = 0.03;
-/// The run-queue wait above which a measurement counts as taken on shared CPUs, and the weight of such a measurement
-/// for counts that share no CPU.
+/// If the shards waited for a CPU for more than `SHARED_WAIT` seconds per second, they were sharing CPUs. Such a
+/// measurement says little about a smaller count that fits on the free CPUs, so its weight there is multiplied by
+/// `SHARED_WEIGHT`.
 const SHARED_WAIT: f64 = 0.1;
 const SHARED_WEIGHT: f64 = 1e-4;
 
 pub struct Curves {
-    /// The candidate shard counts, ascending and at most one eighth apart.
+    /// The candidate shard counts in ascending order. Neighbours differ by 1, or by at most 12.5% for large counts.
     counts: Vec<usize>,
-    /// For each curve and each candidate count: the relative throughput deficit and the relative excess of CPU time per
-    /// request.
+    /// For each curve and each candidate count: how much worse it is than the curve's best count, as a fraction of the
+    /// best count's throughput and of its CPU time per request.
     shortfalls: [Vec<Performance>; DRAWS],
 }
 
@@ -47,8 +51,9 @@ struct Performance {
 }
 
 impl Curves {
-    /// Computes the curves up to `max_shards`, with demand multiplied by `surge`. `loads` are measurements of one load,
-    /// and the last is for the current count.
+    /// Computes the curves up to `max_shards`, with demand multiplied by `surge`. `loads` are measurements of the same
+    /// traffic at different shard counts, and the last is for the current count. `hot` is the hottest slot's share of
+    /// the command time.
     pub fn new(loads: &[Load], hot: f64, max_shards: usize, surge: f64) -> Curves {
         let (loads, scales) = Load::normalize_speed(loads);
         let model = Model::fit(&loads, hot);
@@ -59,9 +64,11 @@ impl Curves {
                 || shards == max_shards
                 || loads.iter().any(|load| load.active == shards)
         };
-        let numbers: Vec<usize> = (1..=max_shards).filter(is_candidate).collect();
-        let each: Vec<_> =
-            numbers.iter().map(|&shards| (shards, model.supply(shards), weights(&loads, shards, model.free))).collect();
+        let candidates: Vec<usize> = (1..=max_shards).filter(is_candidate).collect();
+        let each: Vec<_> = candidates
+            .iter()
+            .map(|&shards| (shards, model.supply(shards), weights(&loads, shards, model.free)))
+            .collect();
         let demands = Demand::infer(&measured, model.clients);
         let curve = |draw: usize| {
             let (mut demand, tilt) = (demands[draw], GAIN_BIAS + GAIN_ERROR * [0.0, 1.0, -1.0][draw % 3]);
@@ -74,7 +81,7 @@ impl Curves {
             });
             shortfalls(curve.collect())
         };
-        Curves { shortfalls: std::array::from_fn(curve), counts: numbers }
+        Curves { shortfalls: std::array::from_fn(curve), counts: candidates }
     }
 
     /// Returns the count that is most likely to be within `tolerance` of the best.
@@ -96,7 +103,8 @@ impl Curves {
     }
 }
 
-/// Returns the weight of each measurement for the given shard count. The weights sum to 1.
+/// Returns how much each measurement counts in correcting the prediction for `shards`: the closer its shard count, the
+/// more. The weights sum to 1. `free` is the number of free CPUs.
 fn weights(loads: &[Load], shards: usize, free: f64) -> Vec<f64> {
     let weight = |load: &Load| {
         let is_apart = load.total.waited > SHARED_WAIT && shards < load.active && shards <= free.round() as usize;

@@ -1,20 +1,22 @@
 //! Infers client demand, which the node cannot observe directly, from the measurements at each shard count.
 //!
-//! A saturated node is consistent with a wide range of demands, and a node with spare shards with a narrow range. The
-//! result is a set of equally likely demands.
+//! A saturated node cannot see how much more its clients would send, so many demands fit its measurements. If the
+//! shards have idle time, only a narrow range fits. The result is a set of equally likely demands.
+//!
+//! A *round* is one pipeline of requests from one client, together with its replies.
 
 use super::load::Load;
 use super::model::{Point, Supply};
 
 /// The number of equally likely demands that are inferred.
 pub const DRAWS: usize = 9;
-/// The number of ceilings tried for each kind of demand. They start at `LOWEST_CEILING` times the highest measured
-/// throughput, in growing steps that start at `FIRST_STEP`.
+/// The number of values of [`Demand::ceiling`] that are tried for each [`Kind`]. Each is the highest measured
+/// throughput times `LOWEST_CEILING + step`, where `step` grows geometrically from `FIRST_STEP`.
 const CEILINGS: usize = 40;
 const LOWEST_CEILING: f64 = 0.88;
 const FIRST_STEP: f64 = 0.04;
-/// The minimum think time in seconds, from a client's replies to its next round, and the usual value on the same
-/// machine or switch.
+/// Think time is the time from a client receiving its replies to its next round arriving. These are the minimum, and
+/// the usual value for a client on the same machine or switch, in seconds.
 const MIN_THINK_TIME: f64 = 7e-6;
 const USUAL_THINK_TIME: f64 = 15e-6;
 /// The prior probabilities of distant clients, an open-loop load and a load generator, relative to nearby clients.
@@ -23,7 +25,7 @@ const OPEN_PRIOR: f64 = 0.25;
 const GENERATOR_PRIOR: f64 = 0.2;
 /// With fewer clients than this an open-loop load is unlikely, because it would often have to wait for a reply.
 const OPEN_CLIENTS: f64 = 50.0;
-/// The number of waiting replies that keeps a load generator busy.
+/// The number of replies that must be queued at a load generator's single thread to keep that thread busy.
 const GENERATOR_BACKLOG: f64 = 1.5;
 /// Relative standard deviations between the model and a measurement, and the degrees of freedom of their
 /// t-distribution. Its long tails keep a single unexplained metric from outweighing the others.
@@ -37,7 +39,7 @@ const DEGREES_OF_FREEDOM: f64 = 3.0;
 #[derive(Clone, Copy)]
 pub struct Demand {
     pub kind: Kind,
-    /// Rounds per second if the node took no time.
+    /// The rounds per second that the clients would send if the node replied instantly.
     pub ceiling: f64,
 }
 
@@ -54,7 +56,7 @@ pub enum Kind {
 /// A measurement, with the model's prediction for its shard count.
 pub struct Measured {
     pub load: Load,
-    /// The factor that normalised its rates to a common machine speed.
+    /// The factor by which [`Load::normalize_speed`] multiplied the rates in `load`.
     pub scale: f64,
     pub supply: Supply,
 }
@@ -69,7 +71,7 @@ impl Demand {
             for above in std::iter::successors(Some(FIRST_STEP), |above| Some(above * growth)).take(CEILINGS) {
                 let demand = Demand { kind, ceiling: served * (LOWEST_CEILING + above) };
                 let likelihood: f64 = measured.iter().map(|each| each.likelihood(demand)).product();
-                // The last factor is the width of the step.
+                // Weight each ceiling by the width of the interval that it represents, on a logarithmic scale.
                 sum += likelihood * demand.prior(clients) * above / (LOWEST_CEILING + above);
                 sums.push((demand, sum));
             }
@@ -80,7 +82,8 @@ impl Demand {
         })
     }
 
-    /// Returns the operating point at which supply equals this demand.
+    /// Returns the operating point at which the node completes rounds as fast as these clients send them. It is
+    /// interpolated between two points of `supply`.
     pub fn equilibrium(self, supply: &Supply) -> Point {
         let clients = supply[supply.len() - 1].present;
         let think_time = match self.kind {
@@ -127,7 +130,8 @@ impl Demand {
 impl Measured {
     /// Returns the operating point that the model predicts for this measurement.
     pub fn expected(&self, demand: Demand) -> Point {
-        // On a slower machine an open-loop load is relatively higher. Other clients slow down with the machine.
+        // `scale` adjusted this measurement for machine speed. An open-loop rate does not depend on that speed, so it
+        // needs the same adjustment. Closed-loop clients are assumed to slow down with the machine.
         let scale = if demand.kind == Kind::Open { self.scale } else { 1.0 };
         Demand { ceiling: scale * demand.ceiling, ..demand }.equilibrium(&self.supply)
     }
@@ -136,11 +140,11 @@ impl Measured {
         let (load, point) = (&self.load, self.expected(demand));
         let (total, rate) = (&load.total, load.total.rounds());
         let idle = (1.0 - (point.rate * point.cost + total.waited) / load.active as f64).max(0.0);
-        // With one shard, only clients that have had a turn are counted, so any fraction of the clients at the node is
-        // plausible.
+        // With one shard, the `queued` metric misses clients whose requests have not been read yet. So any value up to
+        // the predicted number of clients at the node counts as a match.
         let queued = if load.active == 1 { total.queued.min(point.present) } else { point.queued };
-        // Each row has the measured value, the prediction, the floor below which the value is meaningless, and the
-        // error.
+        // Each row has the measured value, the prediction, an offset that is added to both so that tiny values compare
+        // as equal, and the relative standard deviation.
         let metrics = [
             (rate, point.rate, 0.0, RATE_ERROR),
             (load.idle_share(), idle, 0.03, IDLE_ERROR),

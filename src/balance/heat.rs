@@ -1,7 +1,10 @@
 //! Places the slot range borders between shards by *heat* (sampled command time), and pins hot or large slots.
 //!
-//! A map is planned on one batch of sampled commands and must also be better on the next batch, so neither noise nor
-//! one slow command moves a border.
+//! A *pinned* slot is assigned to a shard individually, regardless of the ranges. A hot slot is *isolated* if its shard
+//! owns no range.
+//!
+//! A slot map is planned on one batch of sampled commands and must also be better on the next batch, so neither noise
+//! nor one slow command moves a border.
 
 use std::ops::Range;
 
@@ -20,15 +23,17 @@ const BATCH_LIMIT: usize = 16 * 1024;
 const EVEN_SHARE: f64 = 0.05;
 /// The factor by which a new map must reduce the heat of the hottest shard.
 const RELIEF: f64 = 1.3;
-/// The factor by which a new map must raise the isolated heat, as an alternative to [`RELIEF`]. It is large so that two
-/// similarly hot slots do not alternate.
+/// A new map that misses [`MIN_RELIEF_FACTOR`] is still accepted if it relieves the hottest shard at all and multiplies
+/// the heat in isolated slots by this factor. The factor is large so that two similarly hot slots do not take turns
+/// being isolated.
 const MORE_ISOLATED: f64 = 4.0;
 /// The minimum shard count for isolating a hot slot: one shard for that slot, and one for all others.
 pub const MIN_SHARDS_TO_ISOLATE: usize = 2;
 /// Commands that take at least this long delay others, because time slices never interrupt a command. Every such
 /// command is sampled.
 const SLOW_MICROS: u32 = 200;
-/// A slot is *disturbing* once its slow commands take this share of a shard's time, and stays so for `DISTURBING_MS`.
+/// The hottest slot is *disturbing* (it delays commands on other slots) once its slow commands take this share of a
+/// shard's time. It keeps that status for `DISTURBING_MS`.
 const DISTURBING: f64 = 0.2;
 const DISTURBING_MS: u64 = 10_000;
 
@@ -41,7 +46,8 @@ pub struct Heat {
     older: Profile,
     newer: Profile,
     is_fresh: bool,
-    /// When borders last moved. `rest_ms` is the cooldown, which doubles while the heat keeps shifting.
+    /// When borders last moved. `cooldown_ms` is the wait before the next move, and doubles while the heat keeps
+    /// shifting.
     moved_ms: u64,
     rest_ms: u64,
     /// The slot that is hottest in both batches.
@@ -82,8 +88,8 @@ impl Heat {
         }
     }
 
-    /// Returns the hot slot that delays commands on other slots. More shards would not raise throughput in that case,
-    /// so the model does not ask for them.
+    /// Returns the hot slot whose slow commands delay commands on other slots, if any. Isolating it improves latency
+    /// but not throughput, so the throughput model alone would not add a shard for it.
     pub fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
         self.disturbing.filter(|(_, until_ms)| now_ms < *until_ms).map(|(slot, _)| slot)
     }
@@ -96,7 +102,8 @@ impl Heat {
         hottest.map_or(0.0, |&slot| (self.newer.share(&(slot..slot + 1)) / (1.0 - EVEN_SHARE)).min(1.0))
     }
 
-    /// Returns the map for a new number of active shards. It is even unless the heat justifies other borders.
+    /// Returns the slot map for a new number of active shards. Slots are divided evenly unless the heat justifies other
+    /// borders.
     pub fn map(&self, active: usize, shards: usize) -> SlotMap {
         let even = Profile::default().plan(active, shards, &self.large);
         self.improve(&even, active).unwrap_or(even)
@@ -133,14 +140,15 @@ impl Heat {
     }
 }
 
-/// Returns whether many slow commands on `slot` ran alongside commands on other slots.
+/// Returns whether slow commands on `slot` took at least [`DISTURBING_TIME_SHARE`] of the sample's time while other
+/// commands also ran.
 fn disturbs(slot: u16, sample: &Sample) -> bool {
     let seconds = sample.elapsed_ms as f64 / 1000.0;
     let slow = || sample.heat.iter().filter(|(sampled, micros)| *sampled == slot && *micros >= SLOW_MICROS);
-    // A quick command looks slow if its thread was preempted.
+    // Subtract the run-queue wait, because a quick command looks slow if its thread was preempted.
     let share = slow().map(|(_, micros)| f64::from(*micros) / 1e6).sum::<f64>() / seconds - sample.total.waited;
-    // Infrequent quick commands are rarely sampled. The command counter includes them, although it covers a slightly
-    // different interval.
+    // Infrequent quick commands are rarely sampled, so also compare the command counter with the number of slow
+    // commands. The margin is needed because the counter covers a slightly different interval.
     let has_others = sample.heat.iter().any(|(sampled, _)| *sampled != slot)
         || sample.total.commands * seconds > 1.1 * slow().count() as f64 + 0.5;
     share >= DISTURBING && has_others
@@ -196,7 +204,7 @@ impl Profile {
         map.runs().filter(|(slots, _)| map.isolates(slots.start)).map(|(slots, _)| self.share(&slots)).sum()
     }
 
-    /// Returns the slots with more than one shard's fair share, hottest first. There are fewer than `active`.
+    /// Returns up to `active - 1` slots that each have more than `1 / active` of the heat, hottest first.
     fn hot_slots(&self, active: usize) -> Vec<u16> {
         let fair = self.0.last().map_or(0.0, |(_, total)| total / active as f64);
         let mut before = 0.0;
@@ -215,7 +223,7 @@ impl Profile {
         let mut pins: Vec<Pin> = large.iter().map(pin).collect();
         pins.sort_by(|a, b| b.share.total_cmp(&a.share));
         let mut shares = vec![0.0f64; active];
-        // A slot without samples has no more than an even share.
+        // Skip slots without samples: their share is at most `1 / SLOTS`.
         for Pin { shard, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {
             if shares[*shard] > 0.0 && shares[*shard] + *share > RELIEF / active as f64 {
                 *shard = (0..active).min_by(|a, b| shares[*a].total_cmp(&shares[*b])).unwrap_or(*shard);

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-/// The time after which samples fade out of the averages.
+/// The time constant of the moving averages: older samples fade out over about this time.
 const MEMORY_MS: u64 = 2_000;
 /// The ratio above which a difference between two values is not noise.
 const DIFFERENT: f64 = 1.6;
@@ -13,8 +13,9 @@ const STEP_SAMPLES: u32 = 3;
 const RECEDED: f64 = 0.75;
 /// The age at which a load counts as settled.
 pub const SETTLED_MS: u64 = 1_000;
-/// The fraction of a change in time per command that is attributed to machine speed, and the largest such ratio.
-/// Contention between shards also slows commands.
+/// When the time per command differs between measurements, their ratio to the power `SPEED_SHARE` is attributed to
+/// machine speed, up to a factor of `SPEED_RANGE`. The exponent is below 1 because contention between shards also slows
+/// commands.
 const SPEED_SHARE: f64 = 0.9;
 const SPEED_RANGE: f64 = 1.25;
 /// The ratios of time per command that may be drift in machine speed. Smaller ratios are noise, and larger ones mean
@@ -22,15 +23,17 @@ const SPEED_RANGE: f64 = 1.25;
 const DRIFT: Range<f64> = 1.04..1.35;
 /// Shards are saturated if both their idle share and their sleeps per pipeline are below this value.
 const SATURATED: f64 = 0.03;
-/// A stream that is not read from clients counts as pipelines of this depth.
+/// The largest assumed pipeline depth. It gives a round count to commands that involve no client reads, such as the
+/// replication stream.
 const DEEPEST_PIPELINE: f64 = 1000.0;
-/// The CPU share below which the metrics are too erratic to indicate a new load.
+/// The CPU usage, in CPUs, below which the metrics are too erratic to indicate a new load.
 const IDLE: f64 = 0.1;
 
 /// The per-second load of one shard, or the sum over several shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadMetrics {
-    /// Seconds on a CPU. `waited` is seconds in the run queue.
+    /// Seconds spent running on a CPU. `waited` is the seconds spent runnable but waiting for a CPU (the run-queue
+    /// wait).
     pub busy: f64,
     pub waited: f64,
     /// Commands from the shard's own clients and from the replication stream. `executing` is their run time in seconds,
@@ -67,7 +70,7 @@ impl LoadMetrics {
         self.queued += weight * other.queued;
     }
 
-    /// Returns pipelines per second.
+    /// Returns the number of *rounds* per second. A round is one pipeline of requests from one client.
     pub fn rounds(&self) -> f64 {
         self.reads.max(self.commands / DEEPEST_PIPELINE).max(1.0)
     }
@@ -78,7 +81,7 @@ impl LoadMetrics {
     }
 }
 
-/// About 100 ms of the node's work, during which no slot has moved.
+/// The measurements of one sampling interval of about 100 ms, during which no slot has moved.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     pub now_ms: u64,
@@ -90,11 +93,12 @@ pub struct Sample {
     pub processors: Option<f64>,
     /// Slot and microseconds of sampled commands. Slots may repeat.
     pub heat: Vec<(u16, u32)>,
-    /// The cost of moving all slots, counted in segments and single keys that change tables.
+    /// The cost of moving all slots, as the number of items (whole table segments or single keys) that would be
+    /// transferred between shards.
     pub transfers: usize,
 }
 
-/// A moving average of samples.
+/// The traffic measured at one shard count, as a moving average of samples.
 #[derive(Clone, Copy, Default)]
 pub struct Load {
     pub active: usize,
@@ -108,14 +112,14 @@ pub struct Load {
 }
 
 impl Load {
-    /// Returns whether the connection count, pipeline depth and cost per command are similar. These depend little on
-    /// the shard count.
+    /// Returns whether two loads have the same *shape*: a similar connection count, pipeline depth and cost per
+    /// command. These depend little on the shard count, so they identify the same traffic before and after a change.
     pub fn has_shape_of(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
-        // A few clients more or less may be a monitor or an operator.
+        // Add 4 so that a few extra connections, such as a monitor or an operator, make no difference.
         is_near(a.clients + 4.0, b.clients + 4.0)
             && is_near(a.commands * (b.reads + 1.0), b.commands * (a.reads + 1.0))
-            // Twice the tolerance, because the cost per command varies with machine speed.
+            // The square roots widen the tolerance, because the cost per command varies with machine speed.
             && is_near((a.executing * b.commands).sqrt(), (b.executing * a.commands).sqrt())
     }
 
@@ -123,7 +127,7 @@ impl Load {
         self.has_shape_of(other) && is_near(self.total.commands, other.total.commands)
     }
 
-    /// Returns whether this load has the shape of `other` and has not receded from it.
+    /// Returns whether this load has the same shape as `other` and more than [`RECEDED`] of its throughput.
     pub fn covers(&self, other: &Load) -> bool {
         self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
     }
@@ -139,7 +143,8 @@ impl Load {
         let scaled = |&(mut load): &Load| {
             let scale = (load.total.command_time() / command).powf(SPEED_SHARE).clamp(1.0 / SPEED_RANGE, SPEED_RANGE);
             let LoadMetrics { commands, coordinated, reads, hops, batches, parks, .. } = &mut load.total;
-            // All measurements have the same pipeline depth, so the measured reads would only add noise.
+            // The same traffic has the same pipeline depth in every measurement. Derive the reads from the mean depth,
+            // since the measured reads would only add noise.
             *reads = *commands / pipeline;
             for count in [commands, coordinated, reads, hops, batches, parks] {
                 *count *= scale;
@@ -202,13 +207,14 @@ impl fmt::Display for Load {
     }
 }
 
-/// The load since the last slot move or step change in the traffic.
+/// Averages the samples since the last slot move, and restarts the average when the traffic changes abruptly.
 #[derive(Default)]
 pub struct Window {
     steady: Load,
-    /// The number of latest samples that differ from `reference`, which is `steady` without those samples.
+    /// The number of consecutive recent samples that differ from `reference`, the average from before those samples.
     outliers: u32,
-    /// The average of the latest outliers that agree with each other. Earlier outliers were a transition.
+    /// The average of the most recent outliers that resemble each other. It replaces `steady` if the change persists.
+    /// Earlier outliers are left out, because they were taken while the traffic was still changing.
     candidate: Load,
     reference: Load,
 }

@@ -31,13 +31,14 @@ use shard_count::CountChooser;
 
 /// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
 pub const WARM: f64 = 0.5;
-/// Shards that are needed again within this time were released too early. Each such case doubles the hold time, up to
-/// `LONGEST_HOLD_MS`.
+/// If released shards are needed again within `REGRET_MS`, they were released too early. Each such case at least
+/// doubles the time that a lull must last before the next release, up to `LONGEST_HOLD_MS`.
 const REGRET_MS: u64 = 60_000;
 const LONGEST_HOLD_MS: u64 = 600_000;
 /// How long other threads must occupy the CPUs before shards are released for that reason. This ignores short jobs.
 const CONTENTION_MS: u64 = 10_000;
-/// The number of transfers that a shard hands over per millisecond: 0.5 µs each, at a 50% duty cycle.
+/// The number of table segments or single keys that a shard transfers per millisecond: 0.5 µs each, at a 50% duty
+/// cycle.
 const TRANSFERS_PER_MS: u64 = 1_000;
 /// A load must have lasted this many times as long as the move that it would trigger.
 const PATIENCE: u64 = 4;
@@ -49,7 +50,7 @@ const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
 pub struct Decision {
     pub active: usize,
     pub slots: SlotMap,
-    /// One clause for the log and INFO.
+    /// Why the change is made, as a short phrase for the log and INFO.
     pub reason: String,
 }
 
@@ -110,7 +111,7 @@ impl Balancer {
         Some(decision)
     }
 
-    /// Returns the slots that are expensive to move, with their shards, as last set.
+    /// Returns the slots that are expensive to move, with their shards, as passed to [`Balancer::set_large_slots`].
     pub fn large_slots(&self) -> &[(u16, usize)] {
         &self.heat.large
     }
@@ -229,8 +230,8 @@ impl Reason {
     }
 }
 
-/// Estimates the duration of a change between two shard counts. Shards hand over in parallel, so the border that moves
-/// farthest determines it.
+/// Estimates how long the slot moves for a change between two shard counts take. Shards transfer slots in parallel, so
+/// the range border that moves farthest determines the duration.
 fn move_ms(transfers: usize, from: usize, to: usize) -> u64 {
     (transfers * from.abs_diff(to) / from.max(to)) as u64 / TRANSFERS_PER_MS
 }

@@ -1,28 +1,30 @@
 //! A queueing model of the node: predicts performance for any shard count and any number of clients with requests in
 //! flight.
 //!
-//! Each client sends a pipeline (a *round*) and waits for the replies. By Little's law, rounds per second = clients at
-//! the node / time at the node. That time lies between the latency of a single round and that of a long queue. Unnamed
-//! factors are fitted, as described in `README.md`.
+//! Each client sends a pipeline (a *round*) and waits for the replies. While it waits, it is *at the node*. By Little's
+//! law, rounds per second = clients at the node / time at the node. That time lies between the latency of a single
+//! round and that of a long queue. The numeric literals in the formulas were fitted to simulations, as described in
+//! `README.md`.
 //!
 //! Knows nothing of client think time.
 
 use super::load::{Load, LoadMetrics};
 
-/// The initial values of the fit, in CPU seconds: a read with its write, a wake-up, a batch's round trip to another
-/// shard, a command in a batch, and coordinating a cross-shard command.
+/// The default CPU costs in seconds, from which [`fit_costs`] starts. In order: a socket read plus the write of its
+/// replies, a wake-up, a batch's round trip to another shard, a command in a batch, and coordinating a cross-shard
+/// command.
 const COSTS: [f64; 5] = [8e-6, 7e-6, 1e-6, 0.1e-6, 20e-6];
 /// Relative standard deviations of [`COSTS`] between machines, and of a measured time per round.
 const COST_SPREAD: f64 = 0.45;
 const COST_ERROR: f64 = 0.03;
-/// Passes of the fit over the costs.
+/// How many times [`fit_costs`] adjusts each cost.
 const SWEEPS: usize = 20;
 /// The largest fraction of a CPU that a shard loses to another thread.
 const FAIR_SHARE: f64 = 0.5;
 /// The amount by which the free CPUs may be undercounted.
 const COUNTING_ERROR: f64 = 0.1;
-/// As in the runtime: a tick reads for `TURN` seconds, and a shard with `GATHERING_CLIENTS` connections sleeps for up
-/// to `GATHERING` seconds to collect three more events.
+/// These mirror the runtime. One event-loop tick reads requests for at most `TURN` seconds. A shard with at least
+/// `GATHERING_CLIENTS` connections coalesces events: it sleeps for up to `GATHERING` seconds to collect three more.
 const TURN: f64 = 500e-6;
 const GATHERING_CLIENTS: f64 = 16.0;
 const GATHERING: f64 = 25e-6;
@@ -44,12 +46,12 @@ pub struct Model {
     costs: [f64; 5],
 }
 
-/// The operating points of one shard count, from no clients at the node to all clients.
+/// The predicted performance of one shard count, at increasing numbers of waiting clients from none to all.
 pub type Supply = [Point; POINTS];
 
 #[derive(Clone, Copy)]
 pub struct Point {
-    /// Clients at the node. `queued` counts the ones that wait for another shard.
+    /// The number of clients that are waiting for replies. `queued` counts those whose commands are at another shard.
     pub present: f64,
     pub queued: f64,
     /// Rounds per second.
@@ -59,7 +61,8 @@ pub struct Point {
     pub batches: f64,
     /// Wake-ups per round.
     pub parks: f64,
-    /// The additions to `parks` and `cost` if rounds arrive at regular intervals, and so find more shards asleep.
+    /// The extra wake-ups and CPU seconds per round if rounds arrive at regular intervals instead of at random. Regular
+    /// arrivals find a shard asleep more often.
     pub even: (f64, f64),
 }
 
@@ -93,26 +96,29 @@ impl Model {
 struct Layout {
     model: Model,
     shards: f64,
-    /// The number of shards that have clients. `gathers` is their degree of event coalescing, from 0 to 1.
+    /// `shards_with_clients` is the number of shards that have client connections. `coalescing` is 1 if they have
+    /// enough connections each to coalesce events (see [`GATHERING_CLIENTS`]), 0 if not, and fractional at the
+    /// threshold.
     homes: f64,
     gathers: f64,
-    /// The share of the commands for the hottest shard and for each other shard. `misses` holds the corresponding log
-    /// probabilities that a round has no command for the shard.
+    /// The share of the commands that goes to the hottest shard, and to each other shard. `misses` holds, in the same
+    /// order, the logarithm of the probability that a round has no command for that shard.
     shares: [f64; 2],
     misses: [f64; 2],
-    /// The probability that a round leaves its client's shard. `width` is the number of other shards that it visits,
-    /// scaled from 0 (one) to 1 (very many).
+    /// The probability that a round has a command for a shard other than its client's. `width` measures how many other
+    /// shards a round visits, from 0 (at most one) to 1 (very many).
     crosses: f64,
     width: f64,
-    /// CPU time excluding batches and wake-ups. `in_commands` is the fraction spent in commands when there is one
-    /// shard.
+    /// CPU time per round, excluding the fixed cost of batches and wake-ups. `in_commands` is the fraction of a round's
+    /// CPU time that a single shard would spend executing commands rather than on socket I/O.
     work: f64,
     in_commands: f64,
     speed: Speed,
     /// The latency of a round without queueing.
     unloaded_latency: f64,
-    /// The fraction of a short queue that a round waits for despite the saved wake-ups. `knee` is the exponent that
-    /// blends in the rest.
+    /// These shape the latency curve in [`Layout::time_at_node`]. `early` is the fraction of the queue's service time
+    /// that adds to the latency even under light load, net of the wake-ups that a busier shard saves. `knee` sets how
+    /// sharply the rest takes effect near saturation.
     early: f64,
     knee: f64,
     /// How often an event finds its shard busy, relative to the shard's CPU share, for random and for regular arrivals.
@@ -123,7 +129,8 @@ struct Layout {
 struct Speed {
     mean: f64,
     slowest: f64,
-    /// The effective speed of all shards: a round that visits a slow shard delays its client.
+    /// The speed that limits total throughput. It is at most `mean`, because a round that visits a slow shard delays
+    /// its client's work on all shards.
     common: f64,
 }
 
@@ -167,7 +174,8 @@ impl Layout {
     fn point(&self, present: f64) -> Point {
         let Layout { shards, homes, shares: [hottest, share], crosses, .. } = *self;
         let Model { clients, pipeline, executing, costs: [read_write, wake_up, batch, hop, _], .. } = self.model;
-        // A round stays for several ticks. Rounds that are read in the same tick share their batches.
+        // A round stays at the node for several event-loop ticks. Rounds that a shard reads in the same tick share
+        // their batches to other shards.
         let ticks = 1.53 + 1.51 * crosses * crosses + 1.69 * self.width;
         let arriving = present * (1.0 / homes - 1.0 / clients) / ticks;
         let read = (1.0 + (arriving * (read_write / 4.0 + executing / shards) / TURN).powi(2)).sqrt().recip();
@@ -204,8 +212,8 @@ impl Layout {
         wait + alone * (1.0 + others * ((queue - wait) / alone).powf(self.knee)).powf(1.0 / self.knee)
     }
 
-    /// Returns wake-ups per round. An event costs a wake-up if its shard is asleep. `rate` is the rate of one shard at
-    /// full speed.
+    /// Returns wake-ups per round, for random and for regular arrivals. An event costs a wake-up if its shard is
+    /// asleep. `rate` is the rounds per second of one shard, scaled to a shard that has its own CPU.
     fn parks(&self, rate: f64, work: f64, batches: f64, together: f64) -> [f64; 2] {
         let (idle, waking) = ((1.0 - rate * work).max(1e-9), rate * self.model.costs[1]);
         let events = 1.0 + batches + batches.min(self.crosses);
@@ -244,8 +252,8 @@ fn executing(total: &LoadMetrics) -> f64 {
     total.executing.min(total.busy)
 }
 
-/// Returns the most likely costs, given the CPU time and the counters of each measurement. Uses Newton's method on one
-/// logarithm at a time.
+/// Estimates this machine's values of [`COSTS`] from the CPU time and the event counters of each measurement. Uses
+/// Newton's method on the logarithm of one cost at a time.
 fn fit_costs(loads: &[Load]) -> [f64; 5] {
     let mut costs = COSTS;
     for at in (0..SWEEPS).flat_map(|_| 0..COSTS.len()) {

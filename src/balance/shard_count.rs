@@ -1,9 +1,10 @@
 //! Chooses the number of active shards: the count most likely to be near the best on the [`Curves`], limited by the
 //! free CPUs.
 //!
-//! A new load starts a *search*, in which each step adds a measurement to the curves. The search ends when the count
-//! has been right for one second. After that only the current measurement is used, since the load may drift away from
-//! the earlier ones, and a change starts a more cautious search ([`Cause`]).
+//! A new load starts a *search*: each step changes the count and adds a measurement to the curves. The search ends, and
+//! the load is *settled*, once the count has needed no change for one second. After that only the current measurement
+//! is used, since the load may drift away from the earlier ones. A change to a settled load is a *revision*, and starts
+//! a more cautious search ([`Cause`]).
 //!
 //! Invariants
 //! - A shard without a free CPU is added only if the active shards are saturated and have their own CPUs, and never
@@ -22,36 +23,40 @@ use super::{Reason, WARM};
 const TOLERANCE: f64 = 0.1;
 /// The minimum increase in the probability of being within [`TOLERANCE`] that justifies a step.
 const MIN_STEP_GAIN: f64 = 0.025;
-/// If its best count has a probability below `CONFIDENT`, a search probes `PROBE` times that count, unless it has
-/// already measured `PROBED` times that count.
+/// If the best count is within [`TOLERANCE`] with a probability below `CONFIDENT`, the search is uncertain. It then
+/// tries `PROBE` times as many shards to learn more, unless it has already measured at least `PROBED` times as many.
 const CONFIDENT: f64 = 0.8;
 const PROBE: f64 = 3.0;
 const PROBED: f64 = 1.4;
-/// A settled load changes its count if the probability of being within `SETTLED_TOLERANCE` is below `UNLIKELY`.
-/// `REJECTED_TOLERANCE` applies instead to growth that the search has measured and rejected.
+/// A settled load changes its count only if the probability that the current count is within `SETTLED_TOLERANCE` of the
+/// best is below `UNLIKELY`. If the search has already tried more shards and backed off, growth uses the wider
+/// `REJECTED_TOLERANCE`.
 const SETTLED_TOLERANCE: f64 = 0.15;
 const UNLIKELY: f64 = 0.2;
 const REJECTED_TOLERANCE: f64 = 0.35;
 /// A settled load releases only shards that would still be spare if demand rose by this factor.
 const SETTLED_HEADROOM: f64 = 1.33;
-/// How long the machine must have been slower before that alone adds shards. Machine speed drifts.
+/// How long a slowdown of the machine must last before it alone justifies more shards. Shorter slowdowns are normal
+/// drift in machine speed.
 const SLOWDOWN_MS: u64 = 30_000;
 /// The largest factor by which one step multiplies the shard count. A saturated node cannot observe the unmet demand.
 const LARGEST_STEP: usize = 8;
-/// The fraction of a CPU that must be free to activate a shard, and to keep a shard while executors wait in the run
-/// queue.
+/// The fraction of a CPU that must be free to activate another shard (`FREE_TO_TAKE`), and to keep a shard active when
+/// executors are waiting for CPUs (`FREE_TO_KEEP`).
 const FREE_TO_TAKE: f64 = 0.6;
 const FREE_TO_KEEP: f64 = 0.45;
-/// Other threads that use less than this fraction of a CPU are probably local clients, which sharing the CPU would slow
-/// down.
+/// Other threads must use at least this fraction of a CPU before shards try to share their CPUs. Threads that use less
+/// are probably local clients, and competing with them would only slow the traffic down.
 const NEIGHBOUR: f64 = 0.9;
-/// The run-queue wait, per shard without its own CPU, above which such shards are deactivated.
+/// The run-queue wait, in seconds per second for each shard that lacks its own CPU, above which those shards are
+/// deactivated.
 const CONTENDED: f64 = 0.25;
-/// Growth is reverted if throughput falls below this fraction. Smaller losses are indistinguishable from noise.
+/// An increase in the shard count is reverted if throughput falls below this fraction of its earlier value. Smaller
+/// losses are indistinguishable from noise.
 const LOSS: f64 = 0.8;
-/// Growth can be reverted until the load is this old.
+/// How long after an increase in the shard count it can still be reverted.
 const TRIAL_MS: u64 = 3_000;
-/// How long growth is barred after it was reverted. Each repetition multiplies the time by eight.
+/// How long the shard count may not grow after an increase was reverted. Each repetition multiplies the time by eight.
 const BARRED_MS: RangeInclusive<u64> = 15_000..=3_600_000;
 /// The maximum number of steps in a search.
 const STEPS: usize = 6;
@@ -60,7 +65,8 @@ const STEPS: usize = 6;
 enum Cause {
     #[default]
     NewLoad,
-    /// The load has drifted, or has returned to the shards that were chosen for it.
+    /// A settled load has drifted, or a load that needed more shards earlier has returned while several shards are
+    /// still active.
     Revision,
     /// The model still predicts a gain from growth that the previous search rejected. The load may have dipped during
     /// that search, so it is measured again.
@@ -75,17 +81,21 @@ pub struct CountChooser {
     settled: Option<Load>,
     /// Why the last search began.
     cause: Cause,
-    /// The load that last needed more shards. `is_outgrown_again` is set if that happened in a revision.
+    /// The last measurement that led to more shards, so its count was too small. `is_outgrown_again` is set if that
+    /// happened in a revision rather than in the first search.
     outgrown: Load,
     is_outgrown_again: bool,
-    /// The last load that was probed. `yielded` is the last load that gave up CPUs to other threads.
+    /// The last load for which extra shards were tried as a probe. `yielded` is the last load that gave up CPUs to
+    /// other threads.
     probed: Load,
     yielded: Load,
-    /// When the machine was last as fast as at the end of the search.
+    /// The last time at which the machine was not slower than at the end of the search. See [`SLOWDOWN_MS`].
     fast_ms: u64,
-    /// The load at its highest throughput before the growth that is on trial.
+    /// The measurement with the highest throughput before a recent increase in the shard count. It is kept for
+    /// [`TRIAL_MS`], to detect that the increase did harm.
     baseline: Option<Load>,
-    /// The load whose growth was reverted, followed by the start and the duration of the bar.
+    /// The load for which an increase was reverted. Similar loads may not exceed its shard count for `bar_lasts_ms`,
+    /// starting at `barred_ms`.
     barred: Load,
     barred_ms: u64,
     bar_lasts_ms: u64,
@@ -178,8 +188,8 @@ impl CountChooser {
         }
     }
 
-    /// Returns whether to try CPUs that other threads use. Local clients that need all of their CPUs do not saturate
-    /// the node.
+    /// Returns whether to add shards on CPUs that other threads are using. This requires saturated shards, which rules
+    /// out local clients as the bottleneck: clients that are short of CPU cannot saturate the node.
     fn may_share(&self, load: &Load, max_shards: usize) -> bool {
         load.processors.is_some()
             && load.is_saturated()
@@ -187,7 +197,8 @@ impl CountChooser {
             && !load.has_shape_of(&self.yielded)
     }
 
-    /// Returns the run-queue wait, minus the wait that a search accepted when it grew to this count.
+    /// Returns the run-queue wait that counts as contention. If the search grew to this count, the wait measured then
+    /// was a known price of growing, and is subtracted.
     fn unaccepted_wait(&self, load: &Load) -> f64 {
         let has_grown = self.history.iter().any(|earlier| earlier.active < load.active);
         load.total.waited - if has_grown { self.settled.as_ref().unwrap_or(load).total.waited } else { 0.0 }
@@ -215,7 +226,8 @@ impl CountChooser {
         let curves = Curves::new(&loads, hot, max_shards, 1.0);
         let best = curves.best(TOLERANCE);
         let chance = curves.probability(best, TOLERANCE);
-        // Only a measurement with spare shards reveals the demand.
+        // Saturated shards hide how much more the clients would send. So an uncertain search tries more shards than it
+        // expects to need, and measures the demand while they have idle time.
         let largest = loads.iter().map(|load| load.active).fold(1, usize::max);
         let is_unexplored = best <= largest && largest < max_shards && (largest as f64) < PROBED * best as f64;
         let can_return = self.history.len() + 3 <= STEPS;
@@ -255,7 +267,7 @@ impl CountChooser {
             };
             has_receded && can_spare(curves(SETTLED_HEADROOM))
         };
-        // A load that has grown slowly needs only a few more shards.
+        // A settled load changes gradually, so grow by at most a quarter, rounded up.
         if is_worthwhile { aim.min(active + active.div_ceil(4)) } else { active }
     }
 }

@@ -23,7 +23,7 @@ pub struct Machine {
     pub hop: f64,
     /// A client's time per round trip.
     pub client: f64,
-    /// After this time a tick takes no further reads.
+    /// The time after which an event-loop tick stops reading requests.
     pub turn: f64,
 }
 
@@ -37,7 +37,8 @@ pub struct Workload {
     pub network: f64,
     /// Whether all connections come from one local thread, which runs on the last CPU that has no neighbour.
     pub local_client: bool,
-    /// The number of CPUs, counted from the last, that are shared with an always runnable thread.
+    /// The number of CPUs, counted from the last, that are shared with a *neighbour*: another program's thread that is
+    /// always runnable.
     pub neighbours: usize,
     /// The share of commands that go to one slot.
     pub hot: f64,
@@ -105,7 +106,7 @@ impl Machine {
         for shard in &run.shards {
             let span = (shard.done.max(run.now) - shard.began).max(1.0);
             total.add(&shard.tally, 1.0 / span);
-            // Estimate from the work done, since replies come in waves.
+            // Estimate throughput from the work done. Counting replies would be noisy, since they come in waves.
             rounds += shard.useful / span / (self.read_write + load.pipeline as f64 * load.command);
         }
         for count in [&mut total.hops, &mut total.batches, &mut total.parks] {
@@ -314,7 +315,7 @@ impl Run {
             answered.extend((connection.awaited == 0).then_some(from));
         }
         shard.tally.batches += shard.outbox.len() as f64;
-        // A third each for sending, executing and delivering.
+        // The cost of a batch is charged in thirds: when it is sent, when it is executed, and when its replies arrive.
         let handled = shard.outbox.iter().map(|(_, sent)| sent).chain(&shard.inbox);
         let crossing: f64 = handled.map(|each| (batch + hop * each.commands.len() as f64) / 3.0).sum();
         for message in shard.inbox.drain(..) {

@@ -11,7 +11,7 @@ use crate::slots::SLOTS;
 use crate::types::rng::Rng;
 
 const ROUND_MS: u64 = 100;
-/// The time that the driver needs to redistribute connections after a move.
+/// The time that the node needs to redistribute connections after a slot move.
 const SPREAD_MS: u64 = 80;
 const TEN_MINUTES_MS: u64 = 600_000;
 const KEYS_PER_TRANSFER: usize = 80;
@@ -21,7 +21,7 @@ const HOT_SLOT: u16 = 5000;
 const JITTER: f64 = 0.1;
 const DRIFT: f64 = 0.07;
 const COUNTING: f64 = 0.03;
-/// The fraction of the drift that remains after a round. Drift lasts about 10 s.
+/// The fraction of the drift that remains after one sampling interval. Drift lasts about 10 s.
 const DRIFT_KEPT: f64 = 0.99;
 
 struct Node {
@@ -34,7 +34,7 @@ struct Node {
     active: usize,
     map: SlotMap,
     keys: usize,
-    /// Sampled commands per round and shard.
+    /// The number of commands sampled for heat, per sampling interval and shard.
     heat_samples: usize,
     moves_fail: bool,
     now_ms: u64,
@@ -110,7 +110,7 @@ impl Node {
         // The queue length is sampled at one instant.
         total.queued =
             (total.queued + self.noise(total.queued.sqrt() / 2.0 + JITTER * total.queued)).clamp(0.0, total.clients);
-        // The kernel counts in steps of a tenth of a round.
+        // Add noise to the idle time, because the kernel counts it in steps of 10 ms, a tenth of the sampling interval.
         let processors = Some(total.busy + (idle + self.noise(0.05 * (self.active as f64).sqrt())).max(0.0));
         let count = self.heat_samples * self.active;
         let micros = (total.executing * 1e3 * ROUND_MS as f64 / count as f64) as u32;
@@ -173,8 +173,8 @@ fn best(machine: Machine, load: Workload) -> (usize, LoadMetrics) {
     let raised = Workload { offered: load.offered / 0.95, ..load };
     let numbers = (1..=machine.processors).filter(|active| active % (active.next_power_of_two() / 16).max(1) == 0);
     let all: Vec<_> = numbers.map(|active| (active, on_fixed(machine, raised, active))).collect();
-    let most = all.iter().map(|(_, total)| total.commands).fold(0.0, f64::max);
-    let quick = all.into_iter().filter(|(_, total)| total.commands >= 0.95 * most);
+    let highest = all.iter().map(|(_, total)| total.commands).fold(0.0, f64::max);
+    let quick = all.into_iter().filter(|(_, total)| total.commands >= 0.95 * highest);
     let (active, _) = quick.min_by(|a, b| cost(&a.1).total_cmp(&cost(&b.1))).unwrap();
     (active, on_fixed(machine, load, active))
 }
@@ -205,8 +205,8 @@ fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("BALANCE_SEEDS").map_or(1, |count| count.parse().unwrap())
 }
 
-/// The policy was tuned on seeds below 3000. Ideally every case hits and none changes later. The asserted limits are
-/// the levels that the policy reaches.
+/// The policy was tuned on seeds below 3000, so this test uses others. A *hit* is a count within 10% of the best.
+/// Ideally every case is a hit and no count changes later, but the assertions allow the few misses that the policy has.
 #[test]
 fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
     for (shards, cases) in [(2, 10), (4, 10), (16, 10), (64, 2)] {
@@ -245,7 +245,7 @@ fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
 fn plain_loads_are_near_the_best_fixed_number_after_two_seconds() {
     let shapes = [1, 4, 16, 50, 200, 2000].map(|connections| [1, 4, 16, 100].map(|pipeline| (connections, pipeline)));
     let grid = [16, 64].into_iter().flat_map(|shards| shapes.as_flattened().iter().map(move |shape| (shards, *shape)));
-    // Difficult to hit, and quick to simulate.
+    // The default cases: the best count is hard to find, and they are quick to simulate.
     let usual = [(16, (4, 100)), (16, (16, 1)), (64, (50, 1))];
     let (is_whole, mut runs, mut misses) = (std::env::var("BALANCE_GRID").is_ok(), 0, 0);
     for (shards, (connections, pipeline)) in grid.filter(|point| is_whole || usual.contains(point)) {
@@ -385,7 +385,7 @@ fn two_slots_that_are_about_as_hot_do_not_take_turns() {
 fn nonsensical_metrics_lead_to_valid_decisions() {
     for seed in 0..100 * seeds().end {
         let (mut node, rng) = (Node::new([2, 3, 16][seed as usize % 3], seed), &mut Rng::new(seed));
-        let mut metric = |most: f64| if rng.below(4) == 0 { 0.0 } else { log_uniform(rng, most / 1e4, most) };
+        let mut metric = |highest: f64| if rng.below(4) == 0 { 0.0 } else { log_uniform(rng, highest / 1e4, highest) };
         let [busy, waited, executing, processors] = [(); 4].map(|()| metric(100.0));
         let [commands, reads, hops, batches, coordinated, parks] = [(); 6].map(|()| metric(1e8));
         let [clients, queued] = [(); 2].map(|()| metric(1e4));
