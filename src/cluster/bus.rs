@@ -60,7 +60,8 @@ pub struct Link {
     pub created_ms: u64,
     pub received_ms: u64,
     pub pinged_ms: u64,
-    /// This node's revision at the last full heartbeat. While it is current, short heartbeats (beats) are enough.
+    /// The revision of this node's own state when the last full heartbeat was sent on the link. While it is unchanged,
+    /// short heartbeats (beats) are enough.
     pub revision: Option<u32>,
     /// The XOR of both nodes' membership digests when the whole table was last sent.
     pub members_difference: u32,
@@ -141,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Moves the node's timer forward to its next deadline. Call this whenever a deadline may have become earlier.
+    /// Sets the node's timer to its next deadline if that is earlier. Call this whenever a deadline may have become
+    /// earlier.
     pub(super) fn schedule(&mut self, key: Key) {
         debug_assert_ne!(key, MYSELF);
         let at_ms = self.next_step(&self.table[key]).0.max(self.now());
@@ -278,7 +280,8 @@ impl Cluster {
             LinkId::Incoming(_) => node.incoming = None,
             LinkId::Outgoing(_) => node.outgoing = None,
         }
-        // A node that has not answered since this one started may itself be about to start.
+        // A refused connection suggests a crash only if the peer has answered since our own start. Otherwise the peer
+        // may simply not have started yet.
         if reason == LossReason::Refused && !link.is_dialled_by_name && node.pong_received_ms != 0 {
             node.refused_since_ms.get_or_insert(self.clock.now_ms);
         }

@@ -27,7 +27,8 @@ const SURVEY_MS: u64 = 200;
 /// The election delay per better-ranked replica. `REDIS_DELAY_MS` is added once, because Redis replicas start late.
 const RANK_MS: u64 = 1000;
 const REDIS_DELAY_MS: u64 = 500;
-/// The election delay per other failed shard that goes first. Elections in the same epoch would split the votes.
+/// The election delay for each other failed shard whose election comes first. Simultaneous elections in the same epoch
+/// would split the votes.
 const SHARD_RANK_MS: u64 = 50;
 /// The base delay before a contested attempt is retried. It doubles with each attempt, and jitter adds up to 100%.
 const RETRY_MS: u64 = 100;
@@ -97,8 +98,8 @@ impl Cluster {
         };
     }
 
-    /// Whether this replica refuses to sync from its current, empty primary. A report about an earlier primary is
-    /// ignored.
+    /// Whether this replica refuses to sync from its current primary, because that primary has restarted without its
+    /// data. A refusal that concerns an earlier primary does not count.
     pub(super) fn is_primary_empty(&self) -> bool {
         self.replication.is_primary_empty && !self.has_chosen_primary
     }
@@ -190,7 +191,7 @@ impl Cluster {
         let ahead =
             failed.filter(|node| node.is_voter() && !node.replicas.is_empty() && node.id < self.table[primary].id);
         let rank = self.rank(primary);
-        // A replica without data also waits for replicas that it may not know of.
+        // A replica without data adds the margin too, in case a better replica exists that it does not know of.
         let margin = if rank > 0 || self.myself().offset == 0 { REDIS_DELAY_MS } else { 0 };
         ahead.count() as u64 * SHARD_RANK_MS + rank * RANK_MS + margin
     }

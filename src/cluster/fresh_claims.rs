@@ -31,7 +31,7 @@ impl Cluster {
         if let Some(key) = source {
             let until_ms = self.now() + self.node_timeout();
             self.fresh_imports.push(FreshImport { source: self.table[key].id, slots: slots.clone(), until_ms });
-            // The reply shows whether the source has accepted the claim.
+            // Ping the source: its reply shows whether it has accepted the claim.
             self.ping(key, Vec::new());
         }
     }
@@ -41,8 +41,8 @@ impl Cluster {
         std::mem::take(&mut self.interruptions).into_iter()
     }
 
-    /// Whether a silent node could still act on a grant from before this node's restart: a primary on the hand-over of
-    /// a migration, or this node's replica on a manual failover.
+    /// Whether a node that has not answered since our restart could still act on permission that we gave before it.
+    /// Another primary could claim migrated slots, and our own replica could complete a manual failover.
     pub(super) fn may_have_granted(&mut self) -> bool {
         let is_silent = |(key, node): (Key, &Node)| {
             let may_act = node.is_primary() || node.primary() == Some(MYSELF);

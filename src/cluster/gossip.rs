@@ -16,7 +16,8 @@ use super::{Cluster, LinkId};
 
 /// How many unreachable nodes a PING to a Basalt node asks about.
 const MAX_QUESTIONS: usize = 8;
-/// The number of voters to which all others immediately report a suspicion. One reachable collector is enough.
+/// The number of voters that act as collectors: other voters report a suspected node to them immediately. One reachable
+/// collector is enough to detect the failure.
 const COLLECTORS: usize = 5;
 /// The minimum number of gossip entries in a heartbeat to Redis.
 const MIN_SAMPLE: usize = 3;
@@ -183,8 +184,8 @@ impl Cluster {
         about.dedup();
         about.retain(|key| *key != MYSELF && Some(*key) != peer);
         let nodes = about.into_iter().filter_map(|key| self.table.get(key)).filter(|node| node.role != Role::Handshake);
-        // Basalt peers are still asked for the addresses of suspects whose PFAIL flag is hidden. Redis would treat such
-        // an entry as a confirmed address.
+        // When the PFAIL flag is withheld, gossip about the suspected node goes only to Basalt peers, where it serves
+        // as a request for the node's address. Redis would treat such an entry as a confirmed address.
         let hidden_flags = if self.state.trusts_suspicions() { 0 } else { flag::PFAIL };
         let nodes = nodes.filter(|node| is_basalt || node.flags() & hidden_flags == 0);
         let ttl_s = |until_ms: u64| until_ms.saturating_sub(self.now()) / 1000;

@@ -101,8 +101,9 @@ impl Cluster {
         (!self.has_contestable_import()).then_some(drain)
     }
 
-    /// Whether a hand-over on SIGTERM is safe. It is not if this node has files and its successor has none: the node
-    /// would come back as a replica, and after a stop of the whole cluster its slots would belong to an empty primary.
+    /// Whether it is safe to fail over to a replica on SIGTERM. It is not if this node persists its data and the
+    /// replica does not: this node would come back as a replica, and after a restart of the whole cluster its slots
+    /// would belong to an empty primary.
     pub fn has_durable_successor(&self) -> bool {
         let Some(key) = self.best_successor().filter(|key| self.is_less_durable(*key)) else { return true };
         warn!(
@@ -189,7 +190,8 @@ impl Cluster {
         }
         let state = self.replication;
         let has_reached = |offset| state.offset >= offset && state.primary_heard_ms.is_some() && !state.is_loading;
-        // After a crash of this node, the old primary would replace its own files with what is on this disk.
+        // The offset must be on disk too. If this node crashed after its promotion, the old primary would sync from it
+        // and lose every write that is missing on this disk.
         let has_synced = |offset| state.synced_offset.is_none_or(|synced| synced >= offset);
         let next = match step {
             ManualStep::CatchingUp { offset } if has_reached(offset) && has_synced(offset) && !state.is_link_down => {

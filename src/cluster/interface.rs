@@ -68,9 +68,11 @@ pub enum Event<'a> {
 /// What a primary waits for before it pauses writes for a planned failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drain {
-    /// No migration is in its hand-over. A Basalt successor finishes key removals itself.
+    /// Wait until no slot migration is in its final hand-over. Pending key removals need not finish, because a Basalt
+    /// successor completes them.
     HandOvers,
-    /// All migrations have ended and all keys of other nodes' slots are removed: Redis and Valkey would keep them.
+    /// Wait until all migrations have ended and all keys of other nodes' slots are removed. A Redis or Valkey successor
+    /// would keep those keys.
     Removals,
 }
 
@@ -79,7 +81,7 @@ pub enum Drain {
 pub enum Interruption {
     /// One of the node's replicas has requested votes, and may take over its current slots.
     Election(String),
-    /// The node has restarted and forgotten any grant.
+    /// The node has restarted, so it has forgotten any permission that it gave to claim its slots.
     Restart(String),
 }
 

@@ -69,7 +69,7 @@ impl Cluster {
     pub(super) fn on_sender_mismatch(&mut self, key: Key, link: LinkId, header: &Header) {
         let is_by_name = self.bus.links.get(&link).is_some_and(|link| link.is_dialled_by_name);
         let node = &mut self.table[key];
-        // Do not invite the server that has taken over the address.
+        // Do not send MEET to the server that has taken over the address: it would join the cluster.
         node.needs_meet = false;
         if node.outgoing == Some(link) && !is_by_name && !node.is_displaced {
             info!("PONG contains mismatching sender ID: {} answers at the address of node {node}", header.sender);

@@ -89,7 +89,8 @@ pub struct Cluster {
     has_busy_script: bool,
     /// See [`Cluster::has_chosen_primary`].
     has_chosen_primary: bool,
-    /// See [`wire::Mark`].
+    /// This node's values for the [`wire::Mark`] in its messages: a random ID of this process, and a counter of state
+    /// changes.
     incarnation: u32,
     revision: u32,
     pending_pushes: PendingPushes,
@@ -103,7 +104,8 @@ pub struct Cluster {
 /// Changes to push to peers at the end of the current event.
 #[derive(Default)]
 struct PendingPushes {
-    /// Whether this node has changed in a way that concerns all nodes. `for_replicas` concerns only its replicas.
+    /// `for_all` is set if this node has changed in a way that all nodes must learn, and `for_replicas` if only its
+    /// replicas must.
     for_all: bool,
     for_replicas: bool,
     /// Nodes that have joined the cluster through this node.

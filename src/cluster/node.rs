@@ -125,7 +125,7 @@ pub struct Node {
     pub met_as: Option<Box<str>>,
     profile: Option<Box<Profile>>,
     pub dialect: Dialect,
-    /// The mark in the node's newest heartbeat.
+    /// The Basalt-specific header fields of the node's newest heartbeat. `None` for Redis and Valkey nodes.
     pub mark: Option<Mark>,
     pub offset: u64,
     pub no_failover: bool,

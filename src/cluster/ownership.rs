@@ -44,7 +44,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the open slots from a heartbeat of this replica's primary.
+    /// Adopts the migrating and importing slots listed in a heartbeat of this replica's primary.
     fn learn_open_slots(&mut self, heartbeat: &Heartbeat) {
         let Some(mut open) = heartbeat.open_slots.clone() else { return };
         open.retain(|_, (_, other)| self.table.find(other).is_some());
@@ -140,8 +140,8 @@ impl Cluster {
             if self.myself().is_primary() {
                 info!("Slots{lost} now belong to node {}: deleting their keys", self.table[key]);
                 self.actions.push(Action::DropSlots(lost.iter().collect()));
-                // Notify the replicas. One that took over without this update would claim the slots under a greater
-                // epoch.
+                // Notify the replicas. A replica that missed this update and then took over would claim the lost slots
+                // again, under a greater epoch.
                 let replicas = self.myself().replicas.iter();
                 let links: Vec<LinkId> = replicas.filter_map(|replica| self.table[*replica].outgoing).collect();
                 links.into_iter().for_each(|link| self.send_update(link, key));
@@ -326,7 +326,7 @@ impl Cluster {
 
     /// Makes this node a replica.
     pub(super) fn follow(&mut self, primary: Key) {
-        // Redis does not notify its replicas when a slot is closed.
+        // Redis does not notify its replicas when a slot stops migrating or importing.
         if !self.is_in_my_shard(primary) || self.table[primary].dialect < Dialect::Valkey {
             self.open_slots.clear();
         }

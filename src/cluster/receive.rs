@@ -222,7 +222,8 @@ impl Cluster {
                 known.incarnation == mark.incarnation && (mark.revision.wrapping_sub(known.revision) as i32) < 0
             }
             (None, Some(_)) => false,
-            // Without a mark only the harmful case can be detected: a promoted replica appears to be a replica again.
+            // Redis and Valkey send no revision number. Only the harmful reordering can be detected: a promoted replica
+            // appears to be a replica again.
             (_, None) => {
                 let primary = header.primary.and_then(|id| self.table.find(&id));
                 node.is_voter()

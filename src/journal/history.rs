@@ -23,7 +23,8 @@ pub const NO_ID: &str = "0000000000000000000000000000000000000000";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
     id: String,
-    /// The ID before the last promotion, and the number of the first byte not shared with that history.
+    /// The ID before the last promotion (`master_replid2`), and the number of the first byte not shared with that
+    /// history.
     second: Option<(String, u64)>,
     offset: u64,
 }
@@ -35,7 +36,7 @@ pub enum Refusal {
     FullSyncRequested,
     /// The replica's ID matches neither of this node's IDs.
     OtherId,
-    /// The replica has the second ID, but its offset is past the promotion.
+    /// The replica's ID matches this node's previous ID, but its offset is past the point of the promotion.
     BeyondSecond { valid_to: u64 },
     /// The requested bytes are not in the backlog.
     Backlog {

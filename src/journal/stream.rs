@@ -42,7 +42,7 @@ struct PendingCut {
     begins: Vec<u64>,
     /// The offset when the snapshot was requested.
     from: u64,
-    /// The cut precedes the batch with this number, which has not been merged yet.
+    /// The number of the first batch after the cut, once it is known and until that batch is merged.
     at: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ pub struct Stream {
     merge: Merge,
     backlog: Option<Backlog>,
     backlog_bytes: u64,
-    /// The backlog is complete from its start. False if it was created for a cut that is still pending.
+    /// Whether the backlog can serve partial resyncs. False if it was created for a cut that is still pending.
     live: bool,
     /// The stream's current database; `None` forces a SELECT before the next command.
     selected: Option<u16>,
@@ -213,7 +213,7 @@ impl Stream {
         }
     }
 
-    /// The offset of the cut, if it is before the batch that comes next.
+    /// Returns the offset of the cut if the next batch to be merged is the first one after the cut.
     fn cut_is_next(&mut self) -> Option<u64> {
         if self.awaited.as_ref()?.at? != self.merge.next_number() {
             return None;
@@ -258,7 +258,8 @@ impl Stream {
         self.followers[follower.0]
     }
 
-    /// Returns the lowest offset still needed. An awaited cut counts for the followers that will start there.
+    /// Returns the lowest offset still needed. A pending cut also holds the stream back, because followers will start
+    /// reading there.
     fn needed(&self) -> Option<u64> {
         let cut = self.awaited.as_ref().map(|awaited| awaited.from);
         self.followers.iter().map(|(_, offset)| *offset).chain(cut).min()

@@ -58,11 +58,11 @@ impl Keyspace {
     }
 
     /// Checks in a key that was checked out for writing. `visit` is its current entry, or `Borrowed::None` if it was
-    /// deleted. `was_moved` is whether the key existed at checkout.
+    /// deleted. `was_there` is whether the key existed at checkout.
     pub fn check_in(&mut self, db: usize, hash: KeyHash, visit: Borrowed, was_there: bool) {
         self.checked_out[db] -= usize::from(was_there);
         if let Borrowed::Moved(mut entry) = visit {
-            // The mark may belong to a snapshot that has since ended.
+            // Clear the entry's snapshot mark, which may belong to a snapshot that has since ended.
             entry.set_mark(0);
             if let Some(place) = self.tables[db].find(hash, entry.key()) {
                 error!(

@@ -1,4 +1,4 @@
-//! Key expiry, both lazy (on access) and by the active expiry cycle, which `shard/data/upkeep.rs` runs.
+//! Key expiry, both lazy (on access) and by the active expiry cycle, which `shard/data/background.rs` runs.
 //!
 //! As in Redis, a key is *due* (expired) once the current time is strictly later than its expiry.
 //!
@@ -38,7 +38,8 @@ pub enum ExpiryMode {
     Ignored,
 }
 
-/// Weight of the previous value in the moving average of stale keys. As in Redis, each cycle contributes 1/20.
+/// Weight of the previous value in the moving average for `expired_stale_perc`. As in Redis, each cycle contributes
+/// 1/20.
 const STALE_HISTORY_WEIGHT: u64 = 19;
 /// Maximum entries per database that [`Keyspace::estimate_due`] reads, so that it does not stall a large shard.
 const DUE_SAMPLE_ENTRIES: usize = 8192;

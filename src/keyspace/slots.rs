@@ -35,7 +35,7 @@ impl Keyspace {
         self.tables.iter().filter(|table| table.len() > 0)
     }
 
-    /// Returns the number of transfers needed to move all of this shard's slots.
+    /// Returns the cost of moving all of this shard's slots, in transfers (see [`super::table::transfer`]).
     pub fn transfers(&self) -> usize {
         self.used_tables().map(Table::transfers).sum()
     }
@@ -47,7 +47,7 @@ impl Keyspace {
 
     /// Returns the slots that each need more than `max_transfers` transfers.
     pub fn large_slots(&self, max_transfers: usize) -> Vec<u16> {
-        /// Twice the factor by which an estimate can be too low.
+        /// A safety factor: an estimate can be half of the true count, and this is twice what that requires.
         const MARGIN: usize = 4;
         if self.transfers() <= max_transfers {
             return Vec::new();

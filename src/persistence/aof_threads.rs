@@ -63,7 +63,7 @@ pub enum Job {
 pub enum Sync {
     No,
     Yes,
-    /// Syncs, but reports the write first, because a reader waits only for the write.
+    /// Syncs, but signals the completed write first, because a consumer of the stream waits only for the write.
     AfterReport,
 }
 
@@ -220,7 +220,8 @@ impl Common {
         let (base, result) = match job {
             Job::Append { note, out, at, sync } => {
                 if sync != Sync::No && !tail.is_current(&work) {
-                    // Another thread may have received an error that it has not recorded yet.
+                    // Wait for the other syncs: their threads may have received an error that they have not recorded
+                    // yet.
                     work = self.await_syncs(work);
                 }
                 let mut result = work.append(tail, &note, &out, at, sync);

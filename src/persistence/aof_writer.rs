@@ -22,15 +22,15 @@ use crate::runtime::Signal;
 
 /// The maximum size of one append job.
 const MAX_APPEND_BYTES: u64 = 8 << 20;
-/// The minimum distance between recorded batch ends.
+/// The minimum distance in the stream between two entries of [`AofWriter::marks`].
 const MARK_BYTES: u64 = 256 << 10;
 /// This many pending bytes are submitted at once, even if nothing waits for them.
 const FLUSH_THRESHOLD_BYTES: u64 = 1 << 20;
 /// How long smaller amounts accumulate when nothing waits for them.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// Syncs overlap only if one takes longer than this. On a faster disk, overlap shrinks the groups and costs more CPU
-/// time than it saves in waiting.
+/// Syncs overlap only if one takes longer than this. On a faster disk, overlap would mean fewer writes per sync, and
+/// cost more CPU time than it saves in waiting.
 const SLOW_SYNC: Duration = Duration::from_millis(2);
 /// `appendfsync everysec`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,8 @@ const LAZY_SYNC_BYTES: u64 = 32 << 20;
 const LATE_SYNC: Duration = Duration::from_secs(2);
 /// The limit on bytes held in memory for the I/O threads.
 pub const MOST_WAITING_BYTES: u64 = 64 << 20;
-/// The longest that a slow write keeps acknowledged commands from replicas.
+/// Replicas normally receive a command only after it is written to the file. If a write takes longer than this, they
+/// receive it anyway.
 const SLOW_WRITE: Duration = Duration::from_millis(200);
 /// The delay before a failed job is retried.
 const RETRY: Duration = Duration::from_millis(500);
@@ -49,7 +50,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// A job that was submitted and has not completed.
 struct InFlightJob {
     ticket: u64,
-    /// The stream offset at which the job ends, which is also the end of all batches below `number`.
+    /// The stream offset at which the job's data ends. All journal batches numbered below `number` end at or before it.
     end: u64,
     number: u64,
     syncs: bool,
@@ -87,13 +88,13 @@ pub struct AofWriter {
     tickets: u64,
     /// The file has a base, so appended data survives a restart.
     pub has_base: bool,
-    /// The writer follows the stream. False before the first base is cut and while the data set is being replaced by
-    /// another node's.
+    /// Whether the stream is being appended to the file. False before the snapshot for the first base has started, and
+    /// while the data set is being replaced by another node's.
     pub follows: bool,
     /// The stream offsets up to which bytes are submitted and synced.
     submitted: u64,
     synced: u64,
-    /// All batches below this are on disk.
+    /// All journal batches with a lower number are on disk.
     pub synced_number: u64,
     base_cut: BaseCut,
     /// The number of the base that is being written, or of the next one.
@@ -105,7 +106,8 @@ pub struct AofWriter {
     noted_s: u64,
     /// The end of the last job that ended on a command boundary. An annotation may be inserted only there.
     command_boundary: u64,
-    /// A sample of the batch ends not yet submitted, each with the number of the next batch.
+    /// Some of the stream offsets at which unsubmitted journal batches end, each with the number of the next batch.
+    /// Jobs end at these offsets where possible.
     marks: VecDeque<(u64, u64)>,
     /// The replication ID last written to the file.
     id: String,
@@ -186,7 +188,7 @@ impl AofWriter {
         Annotation::Closed.write(&mut note);
         self.submit_tracked(Job::Append { note, out: Out::default(), at: self.submitted, sync: Sync::Yes }, 0, true);
         self.is_closed = true;
-        // The next append begins with its position.
+        // Forget the ID, so that the next append starts with a `#REPL:` annotation.
         self.id.clear();
     }
 
@@ -382,7 +384,8 @@ impl AofWriter {
         if !is_due || (pending == 0 && (!syncs || self.is_syncing())) {
             return;
         }
-        // Stop at a batch end, or the batch would be reported as durable late. A larger batch is split.
+        // End the job at the end of a journal batch. Otherwise that batch would be reported as durable only with a
+        // later job. Only a batch above the size limit is split.
         let limit = end.min(self.submitted + MAX_APPEND_BYTES);
         let mark = self.take_mark(limit);
         let until = mark.map_or(limit, |(offset, _)| offset);

@@ -13,8 +13,8 @@ use super::lock::{self, Lock};
 use super::snapshot_file::TEMPORARY_PREFIX;
 use crate::types::byte_text;
 
-/// Removes unfinished snapshots from `folder`. `killed_pid` is that of a Basalt that died with its files there: older
-/// releases named temporary files as Redis does.
+/// Removes unfinished snapshots from `folder`. `killed_pid` is the ID of a Basalt process that died while using the
+/// folder. It identifies the files of older releases, which named temporary files as Redis does.
 pub fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
     for name in file_names(folder) {
         let Some(stem) = name.strip_suffix(".rdb") else { continue };

@@ -20,7 +20,7 @@ pub struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub base: Option<Entry>,
-    /// The oldest first.
+    /// The increments, oldest first.
     pub increments: Vec<Entry>,
     pub history: Vec<Entry>,
 }
@@ -38,7 +38,7 @@ impl fmt::Display for BadLine {
     }
 }
 
-/// Removes the mark that some editors put before text.
+/// Removes the UTF-8 byte order mark that some editors put before text.
 pub(super) fn without_byte_order_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }

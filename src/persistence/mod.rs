@@ -17,9 +17,9 @@
 //! - [`Annotation`] is a line between commands that gives the time or the replication position of the following bytes.
 //! - [`check`] implements `basalt check-rdb` and `basalt check-aof`.
 //!
-//! Knows nothing about shards, sockets or commands. `replication/files/` drives it on the control executor: SAVE and
+//! Knows nothing about shards, sockets or commands. `control/persistence/` drives it on the control executor: SAVE and
 //! BGSAVE (`mod.rs`, `saving.rs`), turning the append-only file on and off (`aof.rs`), and loading at start-up
-//! (`restore.rs`).
+//! (`restore/`).
 
 pub mod annotations;
 pub mod aof_threads;

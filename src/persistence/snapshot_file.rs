@@ -147,7 +147,7 @@ impl Destination {
         SnapshotFile::in_folder(self.path.parent().unwrap_or(Path::new(".")), syncs)
     }
 
-    /// Keeps older snapshots from being installed, although this one will not be.
+    /// Prevents older snapshots from being installed. Used when this snapshot will not be installed either.
     pub fn supersede_older(&self) {
         let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
         if installed.0 < self.number {

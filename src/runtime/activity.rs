@@ -22,7 +22,7 @@ pub struct Activity {
 
 impl Activity {
     pub fn new() -> Activity {
-        // Sockets start in window 0, so it must already be in the past.
+        // A new socket's last window is 0. Start at 1, so that its first input is counted.
         Activity { window: 1, began: Instant::now(), active: 0, before: 0 }
     }
 

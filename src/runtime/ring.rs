@@ -23,7 +23,7 @@ const GATHER_WAIT_US: u32 = 25;
 
 pub struct Ring {
     uring: IoUring,
-    /// Whether the kernel can wait for several completions and then fall back to one (Linux 6.12).
+    /// Whether the kernel can wait briefly for several completions and then settle for the first one (Linux 6.12).
     can_gather: bool,
     enter_flags: u32,
     /// The number of `io_uring_enter` calls, for statistics.

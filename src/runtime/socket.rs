@@ -83,7 +83,7 @@ pub struct Socket {
     pub sending: Option<Box<Sending>>,
     /// The address that is being connected to. Boxed, as the kernel keeps a pointer to it.
     pub connecting: Option<Box<SockAddr>>,
-    /// Whether the send in flight is quiet, so that its completion is not urgent.
+    /// Whether the send in flight is *quiet*: its completion does not keep the executor awake.
     pub quiet: bool,
     /// A finished send's memory, kept for the next one.
     spare: Option<Box<Sending>>,
@@ -124,7 +124,7 @@ impl Socket {
 
     /// Begins to receive into the spare capacity of `buffer`, up to `max` bytes.
     pub fn receive_into(&mut self, buffer: Vec<u8>, max: usize) {
-        // The previous buffer would be freed while the kernel writes to it.
+        // A second receive would free the previous buffer while the kernel writes to it.
         assert!(matches!(self.receiving, Receiving::Idle), "a second receive on a socket");
         debug_assert!(max > 0 && buffer.capacity() > buffer.len());
         self.receiving = Receiving::Into { buffer, max };
@@ -164,7 +164,7 @@ impl Socket {
     /// not urgent.
     pub fn send(&mut self, out: Out, quiet: bool) {
         debug_assert!(!out.is_empty());
-        // The previous send's bytes would be freed while the kernel reads them.
+        // A second send would free the previous send's bytes while the kernel reads them.
         assert!(self.sending.is_none(), "a second send on a socket");
         let mut sending = self.spare.take().unwrap_or_else(|| Box::new(Sending::new()));
         sending.begin(out);

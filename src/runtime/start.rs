@@ -276,7 +276,8 @@ fn start_with<M: Send + 'static>(
     let Extension { links, ends } = members
         .extend(cpus.shards.len())
         .map_err(|error| StartError::Other { what: "eventfd", error: error.to_string() })?;
-    // No service is created until all drivers exist. An executor whose signal is dropped exits.
+    // No service is created until all drivers exist. Each executor waits for a go-ahead on its channel, and exits if
+    // the sender is dropped.
     let mut signals = Vec::new();
     let all_made = Arc::new(Barrier::new(ends.len() + 1));
     let mut threads = Vec::new();
@@ -302,7 +303,7 @@ fn start_with<M: Send + 'static>(
         })
     });
     if let Err(error) = started {
-        // The next attempt may need their threads and descriptors.
+        // Join the threads, because the next attempt may need their thread slots and descriptors.
         drop(signals);
         threads.into_iter().for_each(|thread| drop(thread.join()));
         return Err(error);

@@ -75,7 +75,7 @@ pub fn spawn<T: Send + 'static>(
     };
     let thread = thread::Builder::new().name(name).spawn(body).map_err(SpawnError::Thread)?;
     outcome.recv().unwrap_or_else(|_| Err(SpawnError::Thread(io::Error::other("exited during start-up"))))?;
-    // The thread waits for this.
+    // The new thread is waiting for its job.
     drop(give_job.send(Box::new(job)));
     Ok(thread)
 }

@@ -157,7 +157,7 @@ impl Sentinel {
                     self.add_replica(group, address);
                 }
             }
-            // The old form has no ID and is ignored.
+            // The old form of this directive has no run ID, and is ignored.
             ("known-sentinel", [_, _]) => {}
             ("known-sentinel", [host, port, id]) => {
                 if group.sentinels.contains_key(*id) {
@@ -232,8 +232,8 @@ impl Sentinel {
         if !self.deny_scripts_reconfig {
             lines.push("deny-scripts-reconfig no".to_owned());
         }
-        // Keep the option while any primary is saved by name, even if it was switched off. Otherwise the file would not
-        // load.
+        // Keep `resolve-hostnames yes` while any primary is saved by host name, even if the option was switched off.
+        // Otherwise the file would not load.
         let is_named = |group: &Group| !self.names.is_allowed(&group.current_primary().address.host);
         if self.names.resolve || self.groups.values().any(|group| is_named(group)) {
             lines.push("resolve-hostnames yes".to_owned());

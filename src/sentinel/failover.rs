@@ -61,11 +61,12 @@ pub struct Failover {
     pub stage_since: u64,
     /// Set if an operator requested the failover. The Sentinels then need not agree that the primary is down.
     pub request: Option<Request>,
-    /// Progress of the hand-over from a healthy primary.
+    /// The progress of a planned failover in which the primary is healthy and hands over its role.
     pub hand_over: Option<HandOver>,
     /// The primary was sent CLIENT PAUSE and has not refused it.
     pub is_paused: bool,
-    /// How many INFO commands were sent before this step. Their replies do not show its effect.
+    /// The number of INFO commands sent before the current step of the failover. Replies to those cannot show the
+    /// step's effect.
     pub infos_before: u64,
     /// The name of the replica chosen for promotion.
     pub promoted: Option<String>,
@@ -104,9 +105,11 @@ const MAX_DELAY_MS: u64 = 1000;
 const UNSAVED_PAUSE_MS: u64 = 5000;
 /// Interval at which a Redis Sentinel reconnects to an unreachable primary.
 const REDIS_RECONNECT_MS: u64 = 1000;
-/// The window within that interval in which a promotion is announced well before the next reconnect.
+/// The times within that interval at which a promotion may start, so that it is announced well before the next
+/// reconnect.
 const REDIS_READY_MS: std::ops::Range<u64> = 600..850;
-/// Number of intervals for which the reconnects stay in phase with the loss of the primary. Each is up to 100 ms late.
+/// For how many intervals after the loss of the primary the reconnect times are predictable. Each reconnect can add up
+/// to 100 ms of drift.
 const REDIS_PERIODS_IN_STEP: u64 = 3;
 /// With at least this `down-after-milliseconds`, a Redis Sentinel always reaches a new primary in time.
 const REDIS_SAFE_DOWN_AFTER_MS: u64 = 1500;
@@ -170,7 +173,7 @@ impl Sentinel {
             group.sentinels.get(leader).is_none_or(|leader| leader.down_since.is_some() || refuses(leader))
         };
         if other.is_some_and(is_gone) {
-            return false; // its leader is gone
+            return false; // That attempt's leader is gone.
         }
         let until_ms = attempted_ms + 2 * group.settings.failover_timeout_ms;
         if self.clock.is_due(until_ms) {
@@ -249,7 +252,7 @@ impl Sentinel {
             return self.begin_selection(group);
         }
         if group.failover.epoch != epoch {
-            return; // the election was restarted
+            return; // The election was restarted.
         }
         // Redis Sentinels vote only in the latest epoch, even if another group's election started that epoch.
         let is_overtaken = has_own_vote && self.epoch > group.failover.epoch;
@@ -288,11 +291,12 @@ impl Sentinel {
         }
     }
 
-    /// Returns whether Redis Sentinels would connect to a new primary before they mark it down.
+    /// Returns whether, after a promotion now, Redis Sentinels would connect to the new primary before they mark it
+    /// down.
     ///
-    /// They keep their reconnect schedule across a change of primary, and count the wait as downtime. They also mark
-    /// the old primary down right at a reconnect attempt, so a quick promotion would leave them a whole interval to
-    /// wait.
+    /// A Redis Sentinel keeps its reconnect schedule when the primary changes, and counts the wait for its next attempt
+    /// as downtime of the new primary. It also marks the old primary down right at a reconnect attempt, so an immediate
+    /// promotion would make that wait a whole interval.
     fn are_redis_sentinels_ready(&mut self, group: &Group) -> bool {
         let links = &self.links;
         let is_redis = |other: &Instance| links.get(&other.link).is_some_and(|link| link.is_up() && !link.is_basalt);
@@ -355,12 +359,13 @@ impl Sentinel {
         }
         self.instance_event(Level::Warning, "+failover-state-reconf-slaves", group, &group.primary, "");
         if matches!(group.failover.hand_over, Some(HandOver::Delegated | HandOver::Aborting)) {
-            // Its configuration file still describes a replica.
+            // The promoted node's configuration file still describes a replica.
             self.request(promoted.link, &[group.settings.command_name("CONFIG"), "REWRITE"], Pending::Ignored);
         }
         let (from, to) = (group.primary.address.clone(), promoted.address.clone());
         self.reconfigure_clients(group, "leader", &from, &to);
-        // Before any CLIENT KILL: a Redis Sentinel that has just reconnected waits a second before it connects again.
+        // Announce before any CLIENT KILL. The kill also disconnects other Sentinels, and a Redis Sentinel that has
+        // just reconnected waits a second before it connects again.
         self.announce(group);
         // A stalled old primary receives this when it resumes, before it can accept any write.
         self.send_replica_of(&group.settings, &group.primary, Some(&to));
@@ -493,7 +498,8 @@ impl Sentinel {
             &[settings.command_name("SLAVEOF"), &host, &port],
             &[client, "KILL", "TYPE", "normal"],
             &[client, "KILL", "TYPE", "pubsub"],
-            // Last: Basalt serves clients during the fsync, and those that already know the new roles may stay.
+            // CONFIG REWRITE comes after the kills. Basalt keeps serving during its fsync, and clients that connect
+            // then already know the new roles, so they need not be disconnected.
             &[settings.command_name("CONFIG"), "REWRITE"],
             &[settings.command_name("EXEC")],
         ];

@@ -20,7 +20,7 @@ impl History {
         shared.max()
     }
 
-    /// Whether this node has every write that `other` had when it reported.
+    /// Whether this node has every write that the node with history `other` had at the time of its report.
     pub fn contains(&self, other: &History) -> bool {
         self.parts(self.offset).any(|(id, end)| id == other.id && end >= other.offset)
     }

@@ -67,11 +67,12 @@ pub struct Instance {
     pub info_ms: Option<u64>,
     pub info: String,
     pub report: Report,
-    /// The number of the INFO command that `report` answers.
+    /// The sequence number of the INFO command that `report` answers.
     pub report_number: u64,
     /// The last known `replica-priority`. INFO shows it only while the node is a replica.
     pub priority: Option<u64>,
-    /// The last reported history. After an empty restart it is that of the lost data.
+    /// The last reported replication history. After the node has restarted without its data, this is still the history
+    /// of the lost data.
     pub history: Option<History>,
     pub restart: Restart,
     pub role: Role,

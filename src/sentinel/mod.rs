@@ -199,7 +199,8 @@ pub struct Sentinel {
     groups: BTreeMap<String, Box<Group>>,
     links: BTreeMap<LinkId, Link>,
     next_link: LinkId,
-    /// How many INFO commands were sent. Their numbers show whether a report is later than a step of a failover.
+    /// The number of INFO commands sent. Each gets a sequence number, which shows whether its reply was requested after
+    /// a given step of a failover.
     infos_requested: u64,
     clock: Clock,
     /// Start of tilt mode. Time has jumped, so timeouts cannot be trusted.

@@ -26,7 +26,8 @@ const PINGS_PER_TIMEOUT: u64 = 8;
 const RECONF_INFO_MS: u64 = 100;
 /// INFO interval for a replica whose primary is down, whose link is down, or that follows the wrong primary.
 const URGENT_INFO_MS: u64 = 1000;
-/// How long all nodes are polled at the short INFO interval after a vote, which may be for a hand-over.
+/// How long all nodes are polled at the short INFO interval after a vote. The vote may be for a planned failover, in
+/// which roles change although no node is down.
 const AFTER_VOTE_MS: u64 = 3 * MAX_HAND_OVER_MS;
 /// How long hello messages to a primary are suspended after it has blocked one.
 const HELLO_PAUSE_MS: u64 = 5000;
@@ -59,7 +60,8 @@ impl Sentinel {
             };
             self.send_periodic_requests(settings, instance, info_ms);
             if holds_writes {
-                // PUBLISH would block along with the writes, and delay later pings, so the primary would seem down.
+                // Skip the hello message: PUBLISH would block along with the writes and delay later pings, so the
+                // primary would seem down.
                 continue;
             }
             if instance.hello_sent_ms.is_none_or(|told_ms| self.clock.is_period_due(told_ms, self.periods.publish_ms)) {
@@ -411,8 +413,8 @@ impl Sentinel {
         let is_replica = is_primary && instance.role == Role::Replica && {
             let is_followed =
                 |node: &Instance| instance.report.primary.as_ref().is_some_and(|of| self.names.same(of, &node.address));
-            // If it follows a node outside the group, that may be a new primary that only another Sentinel knows so
-            // far.
+            // A primary that replicates a node outside the group gets more time: that node may be a new primary that
+            // only another Sentinel knows so far.
             let is_in_group = is_followed(instance) || group.replicas.values().any(is_followed);
             let is_abandoned = is_in_group && !group.failover.has_promoted();
             let wait_ms = if is_abandoned { ABANDONED_MS } else { settings.down_after_ms + 2 * self.periods.info_ms };

@@ -27,15 +27,17 @@ use crate::resp::reply::Reply;
 
 /// How long a failover that needs no votes waits for them.
 const VOTES_WAIT_MS: u64 = 500;
-/// Spacing of the epoch ranges that Sentinels use for failovers without votes.
+/// A failover without votes picks its epoch from a range that is reserved for its Sentinel. This is the size of each
+/// range.
 const EPOCH_RANGE: u64 = 1000;
 /// How long the leader waits for the reports of all replicas. An old report can only lead to a slower hand-over.
 const REPORT_WAIT_MS: u64 = 500;
 /// Maximum time that writes are paused for a lagging replica.
 pub(super) const MAX_HAND_OVER_MS: u64 = 10_000;
-/// How long the primary may be a replica before the other node has taken over.
+/// How long the old primary may be read-only while the chosen replica has not yet become the primary.
 const TAKEOVER_MS: u64 = 3000;
-/// After this time as a replica within its group, a primary has been abandoned by the leader of its hand-over.
+/// If a primary has been a replica within its own group for this long, the Sentinel that led its hand-over is assumed
+/// to have died.
 pub(super) const ABANDONED_MS: u64 = TAKEOVER_MS + 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ pub enum Request {
     Forced,
 }
 
-/// The last step that the leader has taken.
+/// The last step that the leader has taken in a hand-over from a healthy primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandOver {
     /// FAILOVER TO was sent.
@@ -162,7 +164,7 @@ impl Sentinel {
         self.request_promoted_info(group);
     }
 
-    /// The primary has answered the command of `step`.
+    /// Handles the primary's reply to the command of `step`.
     pub(super) fn on_hand_over(&mut self, group: &mut Group, step: HandOver, reply: &Reply) {
         if !group.failover.is_handing_over() || group.failover.hand_over != Some(step) {
             return;
@@ -180,8 +182,9 @@ impl Sentinel {
             (HandOver::Paused, Reply::Error(error)) => {
                 info!("The primary of {} does not pause writes ({error}): making it read-only", group.name);
                 group.failover.is_paused = false;
-                // Redis before 6.2 drops its replicas with their unsent stream when it is fenced. The stream drains
-                // while the clients reconnect. Its pause of all clients is no help: it would hold the fence back too.
+                // Redis before 6.2 disconnects its replicas when it is fenced, and discards what it has not sent them.
+                // So disconnect the clients first: the stream drains while they reconnect. That version's CLIENT PAUSE
+                // cannot be used, because it would block the fencing command too.
                 self.take_step(group, HandOver::Cleared, "CLIENT", &["KILL", "TYPE", "normal"]);
             }
             (HandOver::Cleared, _) => self.fence(group),

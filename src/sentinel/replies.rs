@@ -262,7 +262,8 @@ impl Sentinel {
         let replica = &group.replicas[name];
         match replica.role {
             Role::Primary if replica.is_promoted => {
-                // A hand-over has stricter conditions.
+                // During a hand-over from a healthy primary, the reported role is not enough: `advance_hand_over`
+                // decides when the promotion is complete.
                 let is_awaited =
                     group.failover.stage == Some(Stage::WaitPromotion) && group.failover.hand_over.is_none();
                 if is_awaited && !group.has_chosen_lost_data(replica) {
@@ -276,7 +277,8 @@ impl Sentinel {
                     self.request_info(settings, primary);
                 }
                 let replica = &group.replicas[name];
-                // Leave it alone while the hello message of a Sentinel that promoted it may still be in flight.
+                // Do not demote the node yet: another Sentinel may have promoted it, and that Sentinel's hello message
+                // may still be in flight.
                 let wait_ms = HELLO_PERIODS * self.periods.publish_ms;
                 if self.is_settled(group, replica, replica.role_since, wait_ms) && self.point_at_primary(group, name) {
                     self.instance_event(Level::Notice, "+convert-to-slave", group, &group.replicas[name], "");

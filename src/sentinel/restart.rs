@@ -14,8 +14,9 @@ use super::link::Link;
 /// How long after an empty restart the data is looked for on other nodes, which may be restarting too.
 const SEARCH_MS: u64 = 10_000;
 
-/// For how many `failover-timeout` periods a node with data is kept from copying an empty primary whose restart this
-/// Sentinel has not seen. A Sentinel that has seen it may have to wait two periods before it starts a failover.
+/// If the primary is empty but this Sentinel has not seen it restart, a node that has data is not pointed at it for
+/// this many `failover-timeout` periods. A Sentinel that has seen the restart may have to wait two periods before it
+/// starts a failover.
 const DOUBT_PERIODS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,7 +84,8 @@ impl Group {
 }
 
 impl Sentinel {
-    /// A replica that refuses to copy the primary proves an empty restart, also one that this Sentinel has missed.
+    /// Marks the primary as restarted without its data if the replica refuses to sync from it. This catches restarts
+    /// that this Sentinel has missed.
     pub(super) fn note_refused_sync(&mut self, group: &mut Group, name: &str) {
         let (replica, primary) = (&group.replicas[name], &group.primary);
         if !replica.report.refuses_sync || primary.has_restarted_empty() || !replica.has_data_lost_by(primary) {

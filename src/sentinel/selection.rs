@@ -132,7 +132,7 @@ impl Sentinel {
         group.replicas.values().any(|node| self.is_eligible(group, node))
     }
 
-    /// The best replica that receives the stream of the primary.
+    /// Returns the name of the best replica whose replication link to the primary is up.
     pub(super) fn best_connected_replica(&self, group: &Group) -> Option<String> {
         let best = self.best_candidate(group, |node| node.role == Role::Replica && node.report.link_up)?;
         (best.standing == Standing::Follows).then(|| best.node.name.clone())
@@ -160,7 +160,7 @@ impl Sentinel {
         let nodes: Vec<&Instance> = group.replicas.values().filter(is_good).collect();
         let reference = self.reference_history(group, &nodes)?;
         let shared = |node: &Instance| node.report.history.shared_with(reference);
-        let most = nodes.iter().filter_map(|node| shared(node)).max();
+        let max_shared = nodes.iter().filter_map(|node| shared(node)).max();
         let is_primary_empty = group.has_primary_lost_data();
         let may_copy = |node: &Instance| is_primary_empty && node.role == Role::Replica && !node.report.refuses_sync;
         let candidates = nodes.iter().map(|&node| {
@@ -168,7 +168,7 @@ impl Sentinel {
                 None if node.report.has_keys == Some(false) => Standing::Empty,
                 None => Standing::Unrelated,
                 Some(_) if node.report.is_syncing || may_copy(node) => Standing::Syncing,
-                shared if node.role == Role::Primary && shared == most => Standing::TookOver,
+                shared if node.role == Role::Primary && shared == max_shared => Standing::TookOver,
                 Some(_) => Standing::Follows,
             };
             Candidate { node, standing, shared: shared(node).unwrap_or(0) }
@@ -204,13 +204,14 @@ impl Sentinel {
         group.primary.history.as_ref().filter(is_shared).or_else(furthest)
     }
 
-    /// Whether the primary has lost its role without a successor, as in an interrupted hand-over, and no replica has
-    /// more data.
+    /// Whether the old primary should get its role back: it has become a replica without a successor, as in an
+    /// interrupted hand-over, and no replica has more data.
     fn keeps_primary(&self, group: &Group, best: Option<&Candidate<'_>>) -> bool {
         let Group { primary, replicas, failover, .. } = group;
         let report = &primary.report;
         let was_handing_over = self.is_fenced(primary) || report.is_failing_over;
-        // Its link is also down during a full sync with a healthy primary.
+        // Check the state of the node that it follows, not its link status: the link is also down during a full sync
+        // from a healthy primary.
         let follows_no_primary = replicas.values().any(|node| {
             let is_followed = report.primary.as_ref().is_some_and(|of| self.names.same(&node.address, of));
             is_followed && (node.down_since.is_some() || node.role == Role::Replica)

@@ -51,7 +51,8 @@ struct Piece {
     /// The snapshot offset at which the piece ends.
     end: u64,
     bytes: Bytes,
-    /// The shard that sent the piece, and the bytes of credit to return to it.
+    /// The shard that sent the piece, and the flow-control credit in bytes that it gets back once all readers have the
+    /// piece.
     credit: Option<(usize, usize)>,
 }
 
@@ -146,7 +147,8 @@ impl Snapshot {
         }
     }
 
-    /// Keeps a chunk until the cut's offset is known. The shards' credit bounds the number of such chunks.
+    /// Keeps a chunk until the cut's offset is known. Flow control limits how many chunks the shards can send
+    /// meanwhile.
     pub fn defer_chunk(&mut self, chunk: Chunk) {
         self.early.push(chunk);
     }
@@ -157,7 +159,7 @@ impl Snapshot {
 
     /// Adds a chunk. Returns true if it completes the snapshot.
     pub fn chunk(&mut self, chunk: Chunk) -> bool {
-        // The shards' credit bounds the number of waiting chunks.
+        // Flow control limits the number of waiting chunks.
         self.waiting.push_back(chunk);
         while let Some(next) = self.waiting.iter().position(|chunk| self.open.is_none_or(|shard| chunk.shard == shard))
             && let Some(chunk) = self.waiting.remove(next)
@@ -263,7 +265,8 @@ impl Snapshot {
         self.sinks[sink.0].confirmed
     }
 
-    /// Drops the pieces before `to` that all sinks have confirmed, and returns their credit through `grant`.
+    /// Drops the pieces before `to` that all sinks have confirmed. Calls `grant` with each piece's shard and the bytes
+    /// that it may send in return.
     pub fn release(&mut self, to: u64, mut grant: impl FnMut(usize, usize)) {
         let to = self.sinks.iter().fold(to, |to, progress| to.min(progress.confirmed));
         while self.pieces.front().is_some_and(|piece| piece.end <= to)

@@ -1,6 +1,6 @@
 //! A snapshot of the whole node, assembled from the chunks that each shard sends.
 //!
-//! Shards serialise their data as of the cut (`keyspace/snapshot.rs`, `shard/data/snapshot.rs`) and send it as
+//! Shards serialise their data as of the cut (`keyspace/snapshot/`, `shard/data/snapshot.rs`) and send it as
 //! [`Chunk`]s. [`assembly`] joins them into one byte stream in the readers' format. It keeps each piece until the
 //! slowest reader has it, and only then lets the shard send more.
 //!

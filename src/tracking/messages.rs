@@ -5,7 +5,7 @@
 //! - After an overflow, each client gets at most one more message per reason, with [`Value::Anything`]. That covers
 //!   every key, so only precision is lost, and the list is bounded by the number of clients.
 //!
-//! A text that goes to several clients of a shard is stored once.
+//! An encoded payload ([`Text`]) that goes to several clients of a shard is stored once.
 
 use std::ops::Range;
 
@@ -180,10 +180,10 @@ impl Messages {
 
     /// Removes and returns one client's messages from index `from` on, in order.
     pub fn take_for(&mut self, socket: SocketId, from: usize) -> Option<Messages> {
-        let Messages { bytes, list, overflowed: crowded, .. } = self;
+        let Messages { bytes, list, overflowed: overflowed_clients, .. } = self;
         let mut mine = Messages::default();
         for mut notice in list.extract_if(from.min(list.len()).., |notice| notice.socket == socket) {
-            if let Some(notified) = crowded {
+            if let Some(notified) = overflowed_clients {
                 // Later changes must be reported to this client again.
                 notified.remove(&(socket, notice.reason));
             }

@@ -105,7 +105,8 @@ impl Prefixes {
             let uncounted = std::mem::take(uncounted);
             let keys = std::mem::take(keys);
             let evicted = !uncounted.is_empty();
-            // Covers the texts and the buffers used to build them.
+            // Exempt the memory for the encoded messages and their temporary buffers in advance, so that reporting
+            // evictions does not cause more evictions.
             let _ahead = evicted.then(|| Uncounted::reserve(6 * keys.keys().map(|key| key.len()).sum::<usize>()));
             let mut all = texts.keys(keys.keys().map(|key| &**key));
             all.evicted = evicted;
@@ -137,16 +138,16 @@ mod tests {
     }
 
     fn drained(prefixes: &mut Prefixes) -> Vec<(u32, Vec<String>)> {
-        let mut told = Vec::new();
+        let mut notified = Vec::new();
         let mut texts = Texts::default();
         prefixes.drain_changes(&mut texts, |tracker, text| {
             let words: Vec<&[u8]> = text.bytes().split(|byte| *byte == b'\n').collect();
             // After the count, lengths and keys alternate, each with the rest of its line end.
             let keys = words[1..].chunks_exact(2).map(|pair| String::from_utf8_lossy(pair[1].trim_ascii_end()).into());
-            told.push((tracker.socket.index, keys.collect()));
+            notified.push((tracker.socket.index, keys.collect()));
         });
         assert!(prefixes.has_no_changes());
-        told
+        notified
     }
 
     #[test]

@@ -346,7 +346,8 @@ impl Feed {
     fn forwards(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
         const UNKNOWN: &str = "A write cannot be forwarded, as its command is renamed or its keys are not known";
         if args.is(0, "ping") {
-            // A slot note. It keeps this name even if `rename-command` has changed the command.
+            // A PING in the journal carries a note about slots (see `inherited.rs`) and is not forwarded. It is always
+            // named PING, even if `rename-command` has changed the command.
             return Ok(false);
         }
         let command = self.commands.get(self.commands.lookup(args).ok_or(UNKNOWN)?);

@@ -23,7 +23,7 @@ pub enum Note {
     Importing,
     /// The primary is removing all keys of these slots.
     Removing,
-    /// The removal of these slots has ended.
+    /// The primary has finished removing the keys of these slots.
     Removed,
 }
 
@@ -83,7 +83,7 @@ impl Inherited {
                 Note::Removed => self.removing = self.removing.difference(&slots),
             }
         } else if let Some(name) = words_after("name").next() {
-            // ESTABLISH has slots, FINISH has none.
+            // Of the two subcommands, ESTABLISH lists slots and starts an import. FINISH lists none, which ends it.
             self.set(name, from_bounds(words_after("slotsrange")));
         } else if let Some(task) = words_after("asm-task").next()
             && let [_, _, _, b"import", state, ranges] = task.splitn(6, |byte| *byte == b':').collect::<Vec<_>>()[..]

@@ -21,9 +21,10 @@ pub const OUT_OF_MEMORY: &str = "Ran out of memory (OOM) during slot import";
 const ACK_INTERVAL_MS: u64 = 1000;
 /// How long the target waits for its replicas to receive the last writes, while the source is paused.
 const FINAL_REPLICATION_MS: u64 = 200;
-/// The maximum time that one tick counts towards a grant's expiry. A suspended process has not been reading the bus.
+/// The maximum time that one tick deducts from the wait for the target's claim. A long gap means that the process was
+/// suspended, and a claim may still be unread on the bus.
 const MAX_TICK_MS: u64 = 200;
-/// How long the cluster must be up again before a grant is abandoned.
+/// How long the cluster must be up again before the source stops waiting for the target's claim.
 const REJOIN_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +163,7 @@ impl Timeouts {
         }
     }
 
-    /// Returns how long after its request the target honours a grant.
+    /// Returns how long after requesting the hand-over the target still acts on FAILOVER-GRANTED.
     pub(in crate::cluster) fn grant_ms(self) -> u64 {
         self.pause_ms.min(self.node_ms)
     }
@@ -252,8 +253,8 @@ impl Job {
         self.direction == Direction::Import && self.phase != Phase::Inviting && !self.has_ended()
     }
 
-    /// Whether the job can be cancelled. It cannot while a grant may be in flight, because the source would be left
-    /// waiting.
+    /// Whether the job can be cancelled. It cannot while FAILOVER-GRANTED may be in flight, because the source would
+    /// stay paused, waiting for a claim.
     pub fn can_be_cancelled(&self) -> bool {
         self.can_fail() && self.phase != Phase::AwaitingGrant
     }
@@ -396,7 +397,8 @@ impl Job {
                 *patience_ms = patience_ms.saturating_sub(passed_ms).max(REJOIN_MS)
             }
             Phase::Granted { patience_ms: 0 } => {
-                // Claim twice, because the target may have taken the first new epoch.
+                // Claim twice to raise the epoch by two, because the target may have used the next epoch for its own
+                // claim.
                 self.steps.push_back(Step::Claim);
                 self.enter(Phase::Reclaiming, Step::Claim);
             }

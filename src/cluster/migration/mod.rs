@@ -16,7 +16,7 @@
 //! ```
 //!
 //! [`Job`] runs this exchange, [`Feed`] produces the source's output and [`Intake`] validates it on the target. None of
-//! them has sockets or a clock: the driver is `replication/cluster/migration`. Redis's `CLUSTER MIGRATION IMPORT` asks
+//! them has sockets or a clock: the driver is `control/cluster/migration`. Redis's `CLUSTER MIGRATION IMPORT` asks
 //! the source to start the same exchange. Redis's own node-to-node protocol is not supported. With a Redis peer the job
 //! fails immediately, and slots must be moved with MIGRATE.
 //!

@@ -84,7 +84,7 @@ struct Node {
     topology: Topology,
     version: Option<(u32, u32, bool)>,
     removals: Vec<(u16, u64)>,
-    /// On a replica: the length of the log when it began to follow. Earlier notes do not count.
+    /// On a replica: the length of the log when it began to replicate. `Change::Note` entries before that are ignored.
     notes_from: Option<usize>,
     side: Option<Side>,
     inbox: VecDeque<(u64, Message)>,

@@ -164,7 +164,8 @@ impl World {
             lines.push((format!("{id} {}:6379@16379 ", self.hosts[host].ip()), role));
         }
         self.ids = ids;
-        // A million greetings at the same moment would not fit in memory.
+        // Spread out the connection attempts. With 1000 nodes, a million simultaneous first messages would not fit in
+        // memory.
         self.max_connect_ms = nodes;
         for host in 0..nodes {
             let words = lines

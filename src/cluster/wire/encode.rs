@@ -190,9 +190,9 @@ impl Frame {
         if !cores.is_empty() {
             self.extension(extension::CORES, |out| {
                 out.put_u16(cores.len() as u16);
-                for core in cores {
-                    out.put_u16(core.port);
-                    out.put_u16(core.slots.end);
+                for endpoint in cores {
+                    out.put_u16(endpoint.port);
+                    out.put_u16(endpoint.slots.end);
                 }
             });
         }

@@ -121,7 +121,7 @@ pub fn kind_of(frame: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(*frame.get(12..)?.first_chunk()?) & !(LIGHT | COMPACT | BEAT))
 }
 
-/// The protocol version that a peer understands. Each dialect includes the earlier ones.
+/// The variant of the bus protocol that a peer understands. Each dialect includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dialect {
     /// Knows only the host name extension and logs a warning for any other. Assumed until the peer shows a newer
@@ -190,7 +190,7 @@ pub struct Heartbeat {
     pub shard: Option<NodeId>,
     /// Blacklisted nodes, each with the remaining time in seconds.
     pub forgotten: Vec<(NodeId, u64)>,
-    /// The open slots. Only sent by a primary to its replicas.
+    /// The slots that are migrating or importing key by key. Only sent by a primary to its replicas.
     pub open_slots: Option<OpenSlots>,
 }
 
@@ -238,7 +238,7 @@ pub enum Packet<'a> {
 impl Header {
     /// Returns the dialect of a heartbeat's sender.
     pub fn dialect(&self, heartbeat: &Heartbeat) -> Dialect {
-        // Redis 7.0 sets the option only together with a host name, later versions always.
+        // Redis 7.0 sets the `EXTENSIONS` option only if it sends a host name. Later versions always set it.
         let offers_extensions = self.options & option::EXTENSIONS != 0 && heartbeat.profile.hostname.is_empty();
         if self.mark.is_some() {
             Dialect::Basalt

@@ -140,7 +140,7 @@ pub struct Policy {
     pub lfu_log_factor: u32,
     /// `lfu-decay-time`, in minutes. 0 disables decay.
     pub lfu_decay_time: u32,
-    /// Whether commands count as accesses to their keys (CLIENT NO-TOUCH).
+    /// Whether commands count as accesses to their keys. False under CLIENT NO-TOUCH.
     pub touches: bool,
 }
 
@@ -363,13 +363,13 @@ impl Keyspace {
     fn offer_samples(&mut self, db: usize, policy: &Policy, scope: Scope, now_ms: u64) {
         let table = &self.tables[db];
         let wanted = policy.samples.max(1).min(scope.size(table));
-        let most = if table.segments() == 1 { wanted } else { SAMPLES_PER_SEGMENT };
+        let per_segment = if table.segments() == 1 { wanted } else { SAMPLES_PER_SEGMENT };
         let mut sampled = 0;
         // Each segment in scope yields at least one sample, so the loop terminates.
         while sampled < wanted {
             let Some(number) = pick_segment(table, &mut self.rng, scope) else { return };
             let segment = table.segment(number);
-            for bucket in sample(segment, &mut self.rng, scope).take(most.min(wanted - sampled)) {
+            for bucket in sample(segment, &mut self.rng, scope).take(per_segment.min(wanted - sampled)) {
                 sampled += 1;
                 let Some(entry) = segment.get(bucket) else { continue };
                 let score = policy.score(entry, now_ms);

@@ -92,7 +92,8 @@ impl Keyspace {
             }
             for group in sorted.chunk_by(|a, b| cursor_of(a.0) == cursor_of(b.0)) {
                 let start = position_of(cursor_of(group[0].0));
-                // A group that starts before this segment is already partly visited, so the walk cannot stop at it.
+                // Keys that share a client cursor are returned together. If such a group began in an earlier segment,
+                // it is already partly visited, so the walk cannot stop at its start.
                 if left == 0 && start >= from {
                     return Next::At(start);
                 }

@@ -96,7 +96,7 @@ pub struct Snapshot {
     writer: RecordWriter,
     /// The mark value for entries, or `None` if this snapshot uses no marks.
     mark: Option<u8>,
-    /// Whether some mark could not be cleared.
+    /// Whether the walk had to leave its mark on some entry, because the entry was lent to another shard.
     leaves_marks: bool,
     /// Tables flushed since the cut, each with its own progress.
     detached: Vec<Table>,

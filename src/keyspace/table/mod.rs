@@ -292,8 +292,8 @@ impl Table {
         segment.shrink();
         self.segment_table_bytes = self.segment_table_bytes - before + segment.table_bytes();
         let len = segment.len();
-        // If two neighbours can merge, one has at most half of the limit. Checking the neighbour on every removal would
-        // cost a cache miss.
+        // If two neighbours can merge, one of them has at most half of the limit, so only small segments check. They
+        // check at every fourth length, because reading the neighbour costs a cache miss.
         if len <= MAX_MERGED_LEN / 2 && len.is_multiple_of(4) {
             self.merge_around(position);
         }

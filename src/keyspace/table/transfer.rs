@@ -192,7 +192,7 @@ impl Table {
         self.walk_at = 0;
     }
 
-    /// Merges the segments of departed slots that form a gap in the table's range.
+    /// Merges the empty segments left by slots that moved away from the middle of the table's range.
     fn merge_within(&mut self, slots: &Range<u16>) {
         let (first, last) = positions(slots);
         let mut at = self.start_position(first);

@@ -39,7 +39,7 @@ pub(super) fn new_base_name(dir_name: &str, file_name: &str) -> String {
     Names::new(dir_name, file_name).new_base()
 }
 
-/// The format that a part starts with.
+/// The format that a part (a base or an increment) starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// RDB data, optionally followed by commands.
@@ -550,7 +550,7 @@ impl<S: Storage> AppendOnly<S> {
             self.names.within(name) == self.names.new_base() || *name == self.names.base(self.next_base)
         };
         if names.iter().any(is_unfinished_base) {
-            return Ok(()); // they follow that base, and are useless without it
+            return Ok(()); // They follow that base, and are useless without it.
         }
         let listed = || self.increments.iter().map(|piece| &piece.entry).chain(history);
         for name in names.iter().filter(|name| self.names.increment_number(name) >= Some(self.next_increment)) {

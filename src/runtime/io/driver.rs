@@ -49,7 +49,8 @@ pub trait Driver {
     /// Submits the operations that cannot wait for [`Driver::enter`], which may sleep.
     fn hand_over(&mut self, open: &mut SocketTable);
 
-    /// Returns whether events are ready without sleeping. Completions of quiet sends do not count.
+    /// Returns whether events are ready without sleeping. Completions of quiet sends (see `Io::send_quietly`) do not
+    /// count.
     fn has_events(&mut self) -> bool;
 
     /// Enters the kernel and sleeps according to `wait`. [`Driver::next`] then returns the completions of this tick.

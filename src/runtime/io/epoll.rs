@@ -73,7 +73,8 @@ pub struct Epoll {
     due: VecDeque<Due>,
     /// The number of `due` entries that belong to the current tick.
     due_now: usize,
-    /// The number of later `due` entries that are completions of quiet sends.
+    /// How many of the `due` entries for the next tick are completions of quiet sends (see `Io::send_quietly`), which
+    /// need not prevent a sleep.
     quiet: usize,
     /// Sockets with something to send.
     to_send: Vec<SocketId>,

@@ -145,7 +145,8 @@ impl<M> Io<M> {
         let was_open = layer.is_open;
         layer.receive(fd, wire, &mut plain, was_open && has_send)?;
         if layer.has_control_output() {
-            // The control output waits for the send to complete, so that completion must not be delayed.
+            // The transport's control messages can be sent only after this send completes, so its completion must be
+            // handled promptly.
             socket.quiet = false;
         }
         if has_send && !was_open && layer.is_open {

@@ -289,8 +289,8 @@ impl<M> Io<M> {
     pub fn set_transport(&mut self, id: SocketId, transport: Box<dyn Transport>) {
         self.has_layers = true;
         if let Some(socket) = self.open.socket(id) {
-            // A plaintext send in flight would count as waiting for the handshake, and could be freed while the kernel
-            // reads it.
+            // A plaintext send in flight would be mistaken for one that waits for the handshake, and could be freed
+            // while the kernel reads it.
             assert!(!socket.busy(), "a transport for a socket in use");
             socket.layer = Some(Box::new(Layer::new(transport)));
         }
@@ -320,7 +320,7 @@ impl<M> Io<M> {
     /// another address may be tried.
     pub fn connect(&mut self, id: SocketId, fd: OwnedFd, address: SocketAddr) {
         let Some(socket) = self.open.socket(id) else { return };
-        // The address would be freed while the kernel reads it.
+        // A second connect would free the first one's address while the kernel reads it.
         assert!(!socket.busy(), "a second connect on a socket");
         let failed = std::mem::replace(&mut socket.fd, fd.into_raw_fd());
         if failed >= 0 {
@@ -559,10 +559,10 @@ impl<M> Io<M> {
     /// Returns the next completion of this tick.
     pub(super) fn next(&mut self, buffers: &mut Buffers) -> Option<Completed> {
         if self.pending_this_tick > 0
-            && let Some(told) = self.pending.pop_front()
+            && let Some(queued_item) = self.pending.pop_front()
         {
             self.pending_this_tick -= 1;
-            return Some(match told {
+            return Some(match queued_item {
                 // The socket may have been closed since the event was queued.
                 Pending::Event(event) if event.socket().is_none_or(|id| !self.open.is_open(id)) => Completed::Nothing,
                 Pending::Event(event) => event.into(),

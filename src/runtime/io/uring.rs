@@ -44,7 +44,8 @@ fn token_data(op: Op, token: u32) -> u64 {
     user_data(op, SocketId { index: token, generation: 0 })
 }
 
-/// Returns whether `completion` only finishes a quiet send.
+/// Returns whether `completion` merely finishes a quiet send (see `Io::send_quietly`), and so need not be handled
+/// before sleeping.
 fn is_end_of_quiet_send(open: &mut SocketTable, completion: &cqueue::Entry) -> bool {
     let (op, id) = untag(completion.user_data());
     op == Op::Send as u8
@@ -70,7 +71,8 @@ pub struct Uring {
     activity: Activity,
     /// Whether sends were pushed since the ring was last entered.
     has_new_sends: bool,
-    /// Whether the ring was already entered to submit those sends. Their completions belong to the next tick.
+    /// Whether `hand_over` has already entered the ring to submit this tick's sends. Their completions belong to the
+    /// next tick.
     is_entered: bool,
     /// Completions collected early. They are handled before those still in the ring.
     early: VecDeque<cqueue::Entry>,
@@ -135,8 +137,8 @@ impl Uring {
         }
     }
 
-    /// Cancels all requests and keeps their completions. Without sockets these are accepts, polls and pauses, and each
-    /// is armed again when its completion is taken.
+    /// Cancels all requests and keeps their completions. The ring has no sockets, so the requests are only accepts,
+    /// polls and accept back-off timers. Each is re-armed when its completion is handled.
     fn drain_ring(&mut self) {
         self.push(opcode::AsyncCancel2::new(types::CancelBuilder::any()).build(), token_data(Op::Ignore, 0));
         // The kernel runs a limited amount of deferred work per call.

@@ -350,7 +350,7 @@ impl<M> Mailboxes<M> {
 
     /// Returns whether any message is waiting for this executor.
     pub fn waiting(&self) -> bool {
-        // Whenever `earlier` has a message, the current queue has one too.
+        // Whenever `leftover_messages` has a message, the current queue has one too.
         self.has_new_queues() || self.links.iter().filter_map(|link| link.from.as_ref()).any(|from| !from.is_empty())
     }
 

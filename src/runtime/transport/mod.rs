@@ -6,7 +6,7 @@
 //! Buffers per connection, in addition to the transport's own buffer for an incomplete record:
 //! - input: one receive, at most [`WIRE_BYTES`](super::limits::WIRE_BYTES), until the service takes it
 //! - output: [`SEALED_BYTES`](super::limits::SEALED_BYTES), until the connection is idle
-//! - control messages: [`ANSWER_BYTES`]. A peer that triggers more without reading them is disconnected.
+//! - control messages: [`MAX_CONTROL_OUTPUT_BYTES`]. A peer that triggers more without reading them is disconnected.
 //!
 //! Handshakes that end in [`Event::Connected`](super::Event::Connected) take turns. Their input is processed after the
 //! other events of a tick, for up to [`HANDSHAKE_TIME_A_TICK`](super::limits::HANDSHAKE_TIME_A_TICK). Nothing more

@@ -51,7 +51,8 @@ fn a_hand_over_loses_nothing_whenever_its_leader_dies() {
 fn a_hand_over_succeeds_on_every_kind_of_primary() {
     for support in Support::ALL {
         let mut world = calm_world(1, support);
-        // An ancient primary drops its replicas together with any writes that they lack.
+        // With `Support::Ancient`, a primary that is demoted disconnects its replicas, and any writes that they lack
+        // are lost.
         world.clients_write = support != Support::Ancient;
         world.run_for(100);
         world.ask_for_failover(0, &[]);

@@ -238,7 +238,8 @@ impl World {
         self.nodes[number].lags_until_ms = self.now_ms + ms;
     }
 
-    /// Whether the node is a replica, also after a restart, whose data a running primary has too.
+    /// Whether the node can restart without data loss: it is a replica, also in its saved configuration, and a running
+    /// primary has its data.
     pub fn is_spare(&self, number: usize) -> bool {
         let node = &self.nodes[number];
         let is_source =

@@ -334,7 +334,7 @@ fn only_a_coordinated_failover_needs_votes_and_others_take_an_epoch_of_their_own
     assert_ne!(planned(OWN_ID, OTHER_ID), planned(OTHER_ID, OWN_ID));
 }
 
-/// Redis has no timeout for this state.
+/// Redis stays in `failover-in-progress` indefinitely, so a Sentinel has to abort it.
 #[test]
 fn a_hand_over_without_leader_and_target_is_aborted() {
     let stuck = replica_of("10.0.0.2", "a", 100) + "master_failover_state:failover-in-progress\r\n";

@@ -490,7 +490,7 @@ fn two_replicas_at_one_address_are_looked_up_again() {
         sentinel.handle(connected(link, Line::Commands), 1);
     }
     answer(&mut sentinel, PRIMARY, "role:master\r\nslave0:ip=cache-2,port=6379\r\nslave1:ip=cache-3,port=6379\r\n", 2);
-    // Either answer may be the outdated one.
+    // Both links reconnect, because either DNS answer may be the outdated one.
     assert!(!sentinel.links[&REPLICA].is_up() && !sentinel.links[&(REPLICA + 1)].is_up());
 }
 

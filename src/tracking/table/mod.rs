@@ -27,13 +27,14 @@ const GROUP_SLOTS: u16 = 128;
 pub struct Reader {
     shard: u32,
     socket: SocketId,
-    /// The number of the reply in the client's reply queue.
+    /// The sequence number of that read's reply in the client's reply queue. An invalidation must not overtake that
+    /// reply.
     pub sequence: u32,
 }
 
 impl Reader {
-    pub fn new(core: ExecutorId, socket: SocketId, sequence: u32) -> Reader {
-        Reader { shard: core as u32, socket, sequence }
+    pub fn new(shard_id: ExecutorId, socket: SocketId, sequence: u32) -> Reader {
+        Reader { shard: shard_id as u32, socket, sequence }
     }
 
     pub fn tracker(self) -> Tracker {
@@ -99,8 +100,8 @@ impl Readers {
         match self {
             Readers::Few(readers) => readers.iter().copied().for_each(f),
             Readers::Many(readers) => {
-                for (&(core, index), &(generation, sequence)) in readers {
-                    f(Reader { shard: core, socket: SocketId { index, generation }, sequence });
+                for (&(shard_id, index), &(generation, sequence)) in readers {
+                    f(Reader { shard: shard_id, socket: SocketId { index, generation }, sequence });
                 }
             }
         }

@@ -4,16 +4,16 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn tracker(core: ExecutorId, index: u32, generation: u32) -> Reader {
-    Reader::new(core, SocketId { index, generation }, generation + 7)
+fn tracker(shard_id: ExecutorId, index: u32, generation: u32) -> Reader {
+    Reader::new(shard_id, SocketId { index, generation }, generation + 7)
 }
 
 fn listed(readers: &Readers) -> BTreeMap<(ExecutorId, u32), u32> {
     let mut list = BTreeMap::new();
     readers.for_each(|reader| {
-        let Tracker { shard: core, socket } = reader.tracker();
+        let Tracker { shard: shard_id, socket } = reader.tracker();
         assert_eq!(reader.sequence, socket.generation + 7, "the sequence number of the latest read");
-        assert_eq!(list.insert((core, socket.index), socket.generation), None, "each socket once");
+        assert_eq!(list.insert((shard_id, socket.index), socket.generation), None, "each socket once");
     });
     assert_eq!(list.len(), readers.len());
     list
@@ -70,7 +70,8 @@ enum Step {
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
-    let tracker = (0usize..3, 0u32..12, 0u32..3).prop_map(|(core, index, generation)| tracker(core, index, generation));
+    let tracker =
+        (0usize..3, 0u32..12, 0u32..3).prop_map(|(shard_id, index, generation)| tracker(shard_id, index, generation));
     prop_oneof![
         20 => (0u8..40, tracker).prop_map(|(key, tracker)| Step::Remember(key, tracker)),
         3 => (0u8..40).prop_map(Step::Take),
