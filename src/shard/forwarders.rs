@@ -97,9 +97,9 @@ impl Shard {
         self.access.log_script_denials(&self.env.config, denials, client)
     }
 
-    #[deprecated(note = "use self.env.check_node_state(traits, self.data.in_script)")]
+    #[deprecated(note = "use self.env.check_node_state(traits, self.data.in_script())")]
     pub(super) fn check_node_state(&self, traits: CombinedFlags) -> Outcome {
-        self.env.check_node_state(traits, self.data.in_script)
+        self.env.check_node_state(traits, self.data.in_script())
     }
 
     #[deprecated(note = "use self.env.disk_trouble()")]

@@ -109,7 +109,8 @@ impl Removal {
         self.pending.iter().filter(|slot| view.accepts_writes(*slot))
     }
 
-    /// Removes and logs a bounded number of keys, first from the slots that clients may write to. The caller holds the lock.
+    /// Removes and logs a bounded number of keys, first from the slots that clients may write to. The caller holds
+    /// the lock.
     fn step(&mut self, env: &Env, gates: Gates, view: &View, data: &mut Data) {
         // Slots do not move between shards from here until the removal ends.
         let own = self.pending.intersection(data.keyspace().slots());

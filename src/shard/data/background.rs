@@ -42,7 +42,7 @@ pub struct Upkeep {
     /// This thread's peak memory use since free pages were last released.
     pub highest_bytes: i64,
     /// Whether DEBUG SET-ACTIVE-EXPIRE 0 has disabled active expiry.
-    pub active_expiry_disabled: bool,
+    pub(super) active_expiry_disabled: bool,
 }
 
 impl Upkeep {

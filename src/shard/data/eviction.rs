@@ -80,7 +80,7 @@ async fn evict_in_turns(core: Rc<Core<Shard>>) {
 #[derive(Default)]
 pub struct Eviction {
     /// Whether the background eviction task is running.
-    pub is_on: bool,
+    is_on: bool,
     /// Whether a command in this tick found memory above the limit.
     is_wanted: bool,
     /// When this shard last updated `PerShard::evictable`; 0 while that holds a guess.
@@ -91,6 +91,13 @@ pub struct Eviction {
     waiting: Vec<SocketId>,
     /// Times of the first and the latest consecutive samples that found memory above the limit.
     above_limit: Option<(Instant, Instant)>,
+}
+
+#[cfg(test)]
+impl Data {
+    pub fn is_evicting(&self) -> bool {
+        self.eviction.is_on
+    }
 }
 
 /// The data, with what decides whether and which keys may be evicted.
@@ -108,6 +115,7 @@ impl Evictor<'_> {
     ///
     /// The shard evicts its own keys, and asks fuller shards to do the same in their next tick. The command is refused
     /// only if memory is still above the limit and no shard has anything to evict.
+    #[inline]
     pub fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
         self.make_room_for(self.env.commands.get(id).flags)
     }

@@ -34,7 +34,7 @@ use crate::config::Config;
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
 use crate::rdb::Compression;
-use crate::resp::{Args, Writer};
+use crate::resp::{Args, Out, Proto, Writer};
 use crate::slots::SlotSet;
 use crate::types::{Encodings, hash, list, set, stream, zset};
 
@@ -162,6 +162,18 @@ impl Data {
         Error::text("ERR internal error: the command touched keys that are not locked for it")
     }
 
+    /// Lets a task change a database as a command's handler would, but without a reply or a log entry. Returns whether
+    /// it changed data.
+    pub fn write_unlogged(&mut self, database: usize, now_ms: u64, write: impl FnOnce(&mut Ctx<'_>)) -> bool {
+        let mut out = Out::default();
+        let keys = self.keyspace.view(database, now_ms, &self.policy);
+        let mut ctx = Ctx::new(keys, Writer::new(&mut out, Proto::Resp2), self.max_bulk_bytes, &self.encodings);
+        write(&mut ctx);
+        let changes = ctx.dirty;
+        self.changes += changes;
+        changes > 0
+    }
+
     /// Returns a view of a database's keys, including borrowed keys if `visiting`.
     pub fn view(&mut self, database: usize, now_ms: u64, visiting: bool) -> KeyView<'_> {
         let keys = self.keyspace.view(database, now_ms, &self.policy);
@@ -207,6 +219,28 @@ impl Data {
         self.changes
     }
 
+    /// Counts changes that were made outside [`Data::run`].
+    pub fn add_changes(&mut self, changes: u64) {
+        self.changes += changes;
+    }
+
+    /// Returns whether a script called the running command.
+    #[inline]
+    pub fn in_script(&self) -> bool {
+        self.in_script
+    }
+
+    #[inline]
+    pub fn set_in_script(&mut self, in_script: bool) {
+        self.in_script = in_script;
+    }
+
+    /// Sets whether writes stay out of the log, as after `redis.set_repl(redis.REPL_NONE)`.
+    #[inline]
+    pub fn set_unlogged(&mut self, is_unlogged: bool) {
+        self.is_unlogged = is_unlogged;
+    }
+
     /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
     /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
     pub fn reset_expiry_mode(&mut self, env: &Env, pauses: &Pauses) {
@@ -214,6 +248,7 @@ impl Data {
         self.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
     }
 
+    /// Returns the state that a new shard must copy.
     pub fn settings(&self) -> Settings {
         Settings {
             logs_for_stream: self.logs_for_stream,
@@ -253,6 +288,11 @@ impl Data {
     #[inline]
     pub fn log_mut(&mut self) -> &mut Log {
         &mut self.log
+    }
+
+    #[inline]
+    pub fn blocking_mut(&mut self) -> &mut Blocking {
+        &mut self.blocking
     }
 
     #[inline]

@@ -45,7 +45,7 @@ impl Shard {
         if call.visiting {
             self.invalidate_borrowed(Some((self.env.id, client.socket)));
         }
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, Some((self.env.id, client.socket)));
             self.pubsub.flush_deferred(&mut self.clients, client);
             backpressure::apply(&self.env, &mut self.clients, io, client);
@@ -63,7 +63,7 @@ impl Shard {
         let (start, bytes_before) = (out.end(), out.len());
         // The replies of a block count as one reply.
         let max_bytes =
-            if self.data.log.is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.max_reply_bytes);
+            if self.data.log().is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.max_reply_bytes);
         let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
@@ -73,7 +73,7 @@ impl Shard {
         let overrides_expiry_mode = expiry_suspended && (applied || self.env.commands.get(id).flags.has(Flags::WRITE));
         if overrides_expiry_mode {
             let mode = if applied { ExpiryMode::Ignored } else { ExpiryMode::Own };
-            self.data.keyspace.set_expiry_mode(mode);
+            self.data.keyspace_mut().set_expiry_mode(mode);
         }
         let (outcome, changed) = match refused {
             Ok(()) => {

@@ -35,7 +35,7 @@ impl Shard {
 
     /// Posts the messages published in this tick to the cluster bus and the other shards.
     pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
-        self.post_to_bus(io);
+        self.cluster.post_to_bus(io);
         self.pubsub.post(io);
     }
 
@@ -49,7 +49,7 @@ impl Shard {
 
     /// Turns on change recording and enforces the size limit after the tracking table has grown.
     pub(super) fn on_tracking_table_grown(&mut self) {
-        if !self.data.keyspace.changes.is_recording() {
+        if !self.data.keyspace().changes.is_recording() {
             self.set_gates();
         }
         self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
@@ -60,7 +60,7 @@ impl Shard {
     pub(super) fn maintain_tracking_table(&mut self) {
         if !self.caching.table.is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
-        } else if self.data.keyspace.changes.is_recording() {
+        } else if self.data.keyspace().changes.is_recording() {
             self.set_gates();
         }
     }
@@ -69,7 +69,7 @@ impl Shard {
     #[cold]
     pub(super) fn lend_readers(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         // The readers of a key that has just expired are notified here, and must not be notified again.
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
         self.caching.lend_readers(checkout);

@@ -82,11 +82,11 @@ pub(super) async fn ask_cluster_state_machine(call: &Call, name: &'static str) -
 /// See [`crate::cluster::Request::has_keys`]. The caller has locked all keys.
 async fn has_keys(call: &Call, name: &str) -> bool {
     if name != "setslot" {
-        return call.on_all(|shard, _| shard.key_count() > 0).await.contains(&true);
+        return call.on_all(|shard, _| shard.data.key_count() > 0).await.contains(&true);
     }
     // The state machine reports an invalid slot with its own error.
     let Ok(slot) = parse_slot(&call.args()) else { return false };
-    call.on(call.slots().shard_of(slot), move |shard, _| shard.data.keyspace.has_keys_in(slot)).await.unwrap_or(true)
+    call.on(call.slots().shard_of(slot), move |shard, _| shard.data.keyspace().has_keys_in(slot)).await.unwrap_or(true)
 }
 
 /// Applies a SETSLOT from the primary, since Valkey replicates it. It changes no data, so a failure does not break the
@@ -139,7 +139,7 @@ async fn look_at_slot<R: Send + 'static>(
     slot: u16,
     look: impl FnOnce(&Keyspace) -> R + Send + 'static,
 ) -> Result<R, Error> {
-    call.on_locked(call.slots().shard_of(slot), Claims::all(Mode::Shared), |shard, _| look(&shard.data.keyspace)).await
+    call.on_locked(call.slots().shard_of(slot), Claims::all(Mode::Shared), |shard, _| look(shard.data.keyspace())).await
 }
 
 fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {

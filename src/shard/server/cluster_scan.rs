@@ -73,7 +73,8 @@ async fn scan_served(
     end: u16,
     options: ScanOptions,
 ) -> Result<(Option<u64>, Vec<Vec<u8>>), Error> {
-    let first_foreign = |mut slots: Range<u16>| call.here(|shard, _| slots.find(|slot| !shard.serves_slot(*slot)));
+    let first_foreign =
+        |mut slots: Range<u16>| call.here(|shard, _| slots.find(|slot| !shard.cluster.serves_slot(&shard.env, *slot)));
     let first = slot_at(from);
     let served = first..first_foreign(first..end).unwrap_or(end);
     // The first slot may be one that is being imported.

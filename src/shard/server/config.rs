@@ -41,7 +41,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
             call.on_all(|shard, _| {
                 shard.metrics.stats.reset();
                 shard.metrics.slots.reset_where(|_| true);
-                shard.data.keyspace.reset_stats();
+                shard.data.keyspace_mut().reset_stats();
                 shard.env.shared.scripts.reset_stats();
             })
             .await;

@@ -32,7 +32,7 @@ pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
     match (sub.as_slice(), args.len()) {
         (b"help", 2) => help(&call),
         (b"shuffle-clients", 2) => {
-            call.on_all(|shard, io| shard.shuffle_connections(io)).await;
+            call.on_all(|shard, io| shard.moves.shuffle(&shard.env, &mut shard.clients, &mut shard.fairness, io)).await;
             call.ok()
         }
         (b"sleep", 3) => sleep(&call).await,
@@ -158,9 +158,9 @@ async fn object(call: &Call) -> Result<Out, Error> {
     let found = call
         .on_locked(owner, Claims::all(Mode::Shared), move |shard, _| {
             // As in Redis, an expired key that has not been removed yet is shown.
-            shard.data.keyspace.set_expiry_mode(ExpiryMode::Ignored);
+            shard.data.keyspace_mut().set_expiry_mode(ExpiryMode::Ignored);
             let text = describe_object(&shard.env, &mut shard.data, database, &key);
-            shard.reset_expiry_mode();
+            shard.data.reset_expiry_mode(&shard.env, &shard.pauses);
             text
         })
         .await;
@@ -195,7 +195,7 @@ async fn core_slots(call: &Call) -> Result<Out, Error> {
         }
         move_slots(&call.core, &target, Need::Required).await?;
     }
-    let counts = call.here(|shard, _| shard.slot_counts());
+    let counts = call.here(|shard, _| shard.env.slots.slot_counts());
     build_reply(call.proto, |out| {
         out.array(counts.len());
         counts.iter().for_each(|count| out.int(*count as i64));
@@ -228,7 +228,7 @@ async fn value_digests(call: &Call) -> Result<Out, Error> {
 
 async fn whole_digest(call: &Call) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Shared).await?;
-    let parts = call.on_all(|shard, _| database_digests(&shard.env, &shard.data.keyspace)).await;
+    let parts = call.on_all(|shard, _| database_digests(&shard.env, shard.data.keyspace())).await;
     call.unlock(lock);
     let mut databases: BTreeMap<u32, Digest> = BTreeMap::new();
     for (database, part) in parts.iter().flatten() {
@@ -241,7 +241,7 @@ async fn whole_digest(call: &Call) -> Result<Out, Error> {
 }
 
 async fn jmap(call: &Call) -> Result<Out, Error> {
-    let lines = call.on_all(|shard, _| table_map(&shard.env, &shard.data.keyspace)).await;
+    let lines = call.on_all(|shard, _| table_map(&shard.env, shard.data.keyspace())).await;
     build_reply(call.proto, |out| {
         out.verbatim(&lines.concat());
         Ok(())
@@ -340,13 +340,13 @@ fn protocol(call: &Call) -> Result<Out, Error> {
 
 async fn set_active_expire(call: &Call) -> Result<Out, Error> {
     let on = int(call.args().get(2))? != 0;
-    call.on_all(move |shard, _| shard.data.upkeep.active_expiry_disabled = !on).await;
+    call.on_all(move |shard, _| shard.data.upkeep_mut().set_active_expiry(on)).await;
     call.ok()
 }
 
 /// Creates the keys that belong to this shard and do not exist yet.
 fn create_keys(env: &Env, data: &mut Data, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
-    let slots = data.keyspace.slots().clone();
+    let slots = data.keyspace().slots().clone();
     let mut view = data.view(database, env.now_ms, false);
     for number in numbers {
         let digits = number.to_string();

@@ -74,7 +74,7 @@ pub async fn info(call: Rc<Call>) -> Result<Out, Error> {
 pub async fn memory(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     if name == "purge" {
-        call.on_all(|shard, _| shard.compact_memory()).await;
+        call.on_all(|shard, _| shard.data.upkeep_mut().compact_memory(&shard.env)).await;
         return call.ok();
     }
     let stats = gather(&call).await?.memory;
@@ -105,9 +105,9 @@ impl Shard {
     /// Collects this shard's statistics from its parts.
     fn report(&mut self, io: &mut ShardIo) -> Report {
         let now_ms = self.env.now_ms;
-        let above_limit = self.sample_time_above_limit();
+        let above_limit = self.evictor().sample_time_above_limit();
         let mut stats = self.metrics.stats.clone();
-        let keys = self.data.keyspace.stats();
+        let keys = self.data.keyspace().stats();
         stats.counters.keyspace_hits += keys.hits;
         stats.counters.keyspace_misses += keys.misses;
         stats.counters.expired_keys += keys.expired;
@@ -119,7 +119,7 @@ impl Shard {
         stats.counters.wakeups_sent += io.counters.wake_ups_sent;
         stats.counters.messages_sent += io.counters.messages_sent;
         let mut report = Report {
-            slots: self.data.keyspace.slots().len() as u64,
+            slots: self.data.keyspace().slots().len() as u64,
             stats,
             databases: Vec::new(),
             overhead: Vec::new(),
@@ -138,20 +138,20 @@ impl Shard {
             max_output: 0,
             stale_basis_points: keys.expired_stale_basis_points,
             above_limit_ms: above_limit.as_millis() as u64,
-            changes: self.data.changes,
-            garbage: self.pending_frees(),
-            snapshot: self.snapshot_info(),
-            last_snapshot_s: self.last_snapshot_s(),
+            changes: self.data.changes(),
+            garbage: self.data.upkeep().pending_frees(),
+            snapshot: self.data.snapshot_info(self.env.now_ms),
+            last_snapshot_s: self.data.snapshots().last_took_s(),
             subscribers: self.pubsub.registry.clients(),
             tracking_clients: self.caching.client_count(),
             tracked_keys: self.caching.table.keys(),
             tracked_items: self.caching.table.items(),
             migrate_links: self.migrate_pool.open_links(),
             lua_bytes: self.scripts.memory_bytes(),
-            own_expiries: self.data.own_expiries.len(),
+            own_expiries: self.data.own_expiries().len(),
         };
-        for db in 0..self.data.keyspace.databases() {
-            let stats = self.data.keyspace.db_stats(db, now_ms);
+        for db in 0..self.data.keyspace().databases() {
+            let stats = self.data.keyspace().db_stats(db, now_ms);
             report.databases.push(DbInfo {
                 db,
                 keys: stats.keys as u64,
@@ -160,7 +160,7 @@ impl Shard {
                 subexpiry: stats.with_expiring_fields as u64,
             });
             if stats.keys > 0 {
-                let table_bytes = self.data.keyspace.overhead_bytes(db) as u64;
+                let table_bytes = self.data.keyspace().overhead_bytes(db) as u64;
                 report.overhead.push(DbOverhead { db, table_bytes, expires_bytes: 8 * stats.expires as u64 });
             }
         }

@@ -26,7 +26,7 @@ const FLUSH_POLL: Duration = Duration::from_millis(1);
 pub async fn dbsize(call: Rc<Call>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let sizes = call.on_all(move |shard, _| shard.visible_keys(database)).await;
+    let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
     call.unlock(lock);
     build_reply(call.proto, |writer| {
         writer.int(sizes.iter().sum::<usize>() as i64);
@@ -86,12 +86,12 @@ async fn flush(call: &Call, databases: Range<usize>) -> u64 {
     let parts = call
         .on_all(move |shard, io| {
             shard.flush(databases.clone());
-            shard.fail_imports(io);
+            shard.data.importing().fail_all(io);
             shard.invalidator().announce_flush(io, id);
-            (shard.data.changes, shard.caching.client_count() > 0)
+            (shard.data.changes(), shard.caching.client_count() > 0)
         })
         .await;
-    call.here(|shard, _| shard.log_call(call));
+    call.here(|shard, _| shard.data.log_call(shard.gates, &mut shard.clients, call));
     // Tracking clients must get their invalidation before any consequence of the reply.
     let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);
     while is_tracked && call.on_all(move |shard, _| shard.caching.awaits_flush(id)).await.contains(&true) {}
@@ -101,7 +101,7 @@ async fn flush(call: &Call, databases: Range<usize>) -> u64 {
 /// For SYNC, waits until the flushed keys have been freed in the background.
 async fn await_freeing(call: &Call, freeing: Freeing) {
     if freeing == Freeing::Now {
-        while call.on_all(|shard, _| shard.data.upkeep.has_garbage()).await.contains(&true) {
+        while call.on_all(|shard, _| shard.data.upkeep().has_garbage()).await.contains(&true) {
             call.core.tasks.sleep(FLUSH_POLL).await;
         }
     }
@@ -110,12 +110,12 @@ async fn await_freeing(call: &Call, freeing: Freeing) {
 impl Shard {
     /// Empties this shard's part of the databases, and runs the hooks for WATCH and blocked clients.
     fn flush(&mut self, databases: Range<usize>) {
-        self.data.own_expiries.move_databases(|db| (!databases.contains(&db)).then_some(db));
+        self.data.own_expiries_mut().move_databases(|db| (!databases.contains(&db)).then_some(db));
         for database in databases {
-            self.transactions.touch_watched_keys(&self.data.keyspace, database, None);
-            self.data.changes += self.data.keyspace.len(database) as u64;
-            let garbage = self.data.keyspace.flush(database);
-            self.discard(garbage);
+            self.transactions.touch_watched_keys(self.data.keyspace(), database, None);
+            self.data.add_changes(self.data.keyspace().len(database) as u64);
+            let garbage = self.data.keyspace_mut().flush(database);
+            self.data.upkeep_mut().discard(&self.env, garbage);
             self.rounds().database_changed(database);
         }
     }
@@ -140,9 +140,9 @@ pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
 fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> Vec<Vec<u8>> {
     let (mut found, mut cursor) = (Vec::new(), 0);
     loop {
-        let next = data.keyspace.scan(database, cursor, usize::MAX, now_ms, |ScannedKey { key, is_due, .. }| {
+        let next = data.keyspace().scan(database, cursor, usize::MAX, now_ms, |ScannedKey { key, is_due, .. }| {
             if !is_due
-                && !data.importing.hides(key)
+                && !data.importing().hides(key)
                 && (pattern == b"*" || glob::matches(pattern, key, glob::Case::Sensitive))
             {
                 found.push(key.to_vec());
@@ -158,7 +158,7 @@ fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> V
 pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let sizes = call.on_all(move |shard, _| shard.visible_keys(database)).await;
+    let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
     let total: usize = sizes.iter().sum();
     let mut key = None;
     if total > 0 {
@@ -170,7 +170,7 @@ pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
         }
         // The chosen shard may hold only expired keys. Then any other will do.
         for shard in (0..sizes.len()).map(|i| (chosen + i) % sizes.len()) {
-            let found = call.on(shard, move |shard, _| shard.random_visible_key(database));
+            let found = call.on(shard, move |shard, _| shard.data.random_visible_key(&shard.env, database));
             key = found.await.flatten();
             if key.is_some() {
                 break;
@@ -298,9 +298,9 @@ fn scan_page(
     options: &ScanOptions,
 ) -> Page {
     let (mut keys, mut due, mut examined) = (Vec::new(), Vec::new(), 0);
-    let next = data.keyspace.scan_below(database, cursor, end, count, now_ms, |met| {
+    let next = data.keyspace().scan_below(database, cursor, end, count, now_ms, |met| {
         examined += 1;
-        if options.wants(&met) && !data.importing.hides(met.key) {
+        if options.wants(&met) && !data.importing().hides(met.key) {
             if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());
         }
     });

@@ -93,10 +93,10 @@ impl Shard {
         let started = clock::ticks();
         let channel = args.get(1);
         if !self.gates.cluster {
-            self.log_command(client.session.database, args);
+            self.data.log_command(self.gates, client.session.database, args);
         } else if !client.session.modes.from_primary {
             let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
-            self.publish_on_bus(io, kind, channel, message);
+            self.cluster.publish_on_bus(io, kind, channel, message);
         }
         if client.session.modes.in_block {
             let receivers = self.publisher().publish_now(io, kind, channel, args.get(2));

@@ -41,7 +41,7 @@ pub async fn status(call: &Call) -> Result<Status, Error> {
             down_since_s: -1,
             ..LinkStatus::default()
         };
-        status.link = call.here(|shard, _| shard.primary().cloned()).map(down);
+        status.link = call.here(|shard, _| shard.replication.primary(&shard.env).cloned()).map(down);
     }
     Ok(status)
 }

@@ -10,7 +10,7 @@ use crate::transaction::locks::{Claims, Mode};
 pub async fn slot_stats(call: &Call) -> Result<Out, Error> {
     let query = call.here(|shard, _| Query::parse(&call.args(), &shard.metrics.slots))?;
     let mut rows: Vec<Row> = query.slots.clone().map(|slot| Row { slot, ..Row::default() }).collect();
-    call.here(|shard, _| rows.retain(|row| shard.serves_slot(row.slot)));
+    call.here(|shard, _| rows.retain(|row| shard.cluster.serves_slot(&shard.env, row.slot)));
     count_keys(call, &mut rows).await?;
     for stats in call.on_all(|shard, _| shard.metrics.slots.clone()).await {
         rows.iter_mut().for_each(|row| row.usage += stats.get(row.slot));
@@ -27,7 +27,7 @@ async fn count_keys(call: &Call, rows: &mut [Row]) -> Result<(), Error> {
     for rows in rows.chunk_by_mut(|a, b| turn(a) == turn(b)) {
         let (first, last) = (rows[0].slot, rows[rows.len() - 1].slot);
         let counts = call.on_locked(map.shard_of(first), Claims::all(Mode::Shared), move |shard, _| {
-            shard.data.keyspace.count_by_slot(first..last + 1)
+            shard.data.keyspace().count_by_slot(first..last + 1)
         });
         let counts = counts.await?;
         rows.iter_mut().for_each(|row| row.keys = counts[usize::from(row.slot - first)]);

@@ -3,14 +3,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::{
     Pattern, Query, StringList, look_up_all, propagate_stored, propagated_command_count, store,
 };
-use crate::commands::{Ctx, Error};
 use crate::journal::log::LogBatch;
 use crate::keyspace::ExpiryMode;
-use crate::resp::{Args, Out, Proto, Writer};
+use crate::resp::{Args, Out, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
@@ -29,10 +29,10 @@ impl Shard {
         // On a replica, a writing SORT ignores expiry like any applied write. Elsewhere, expired keys are hidden and
         // left to active expiry: the task may be part of a block that wrote them and is not logged yet.
         let applies = task.writes && self.env.role.is_replica();
-        self.data.keyspace.set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
+        self.data.keyspace_mut().set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
         let result = f(&self.env, &mut self.data);
-        self.reset_expiry_mode();
-        if !self.data.keyspace.changes.is_empty() {
+        self.data.reset_expiry_mode(&self.env, &self.pauses);
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, Some(task.author));
         }
         result
@@ -41,7 +41,9 @@ impl Shard {
     /// Propagates the stored result.
     fn log_sorted(&mut self, call: &Call, key: &[u8], result: &StringList) {
         let write = |batch: &mut LogBatch| propagate_stored(key, result, |words| batch.words(call.database, words));
-        self.log_for_call(call, |shard| shard.data.log.enter(propagated_command_count(key, result), write));
+        self.data.log_for_call(&mut self.clients, call, |data| {
+            data.log_mut().enter(propagated_command_count(key, result), write)
+        });
     }
 }
 
@@ -107,8 +109,9 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
     let check = call.slot_check(id);
     let done = call.on(slots.shard_of_key(&destination), move |shard, io| {
         check(shard)?;
-        let changed =
-            shard.for_task(io, task, |env, data| store_sorted(env, data, task.database, &destination, &result));
+        let changed = shard.for_task(io, task, |env, data| {
+            data.write_unlogged(task.database, env.now_ms, |ctx| store(ctx, &destination, &result))
+        });
         Ok::<_, Error>((changed, destination, result))
     });
     let (changed, destination, result) = done.await.ok_or(SHUTTING_DOWN)??;
@@ -148,16 +151,4 @@ async fn values_of(
         answers.push(answer.await.ok_or(SHUTTING_DOWN)?);
     }
     Ok(StringList::gather(&answers, &places))
-}
-
-/// Stores a result. Returns whether that changed anything.
-fn store_sorted(env: &Env, data: &mut Data, database: usize, key: &[u8], result: &StringList) -> bool {
-    let mut out = Out::default();
-    let keys = data.keyspace.view(database, env.now_ms, &data.policy);
-    let writer = Writer::new(&mut out, Proto::Resp2);
-    let mut ctx = Ctx::new(keys, writer, env.config.max_bulk_bytes(), &data.encodings);
-    store(&mut ctx, key, result);
-    let changes = ctx.dirty;
-    data.changes += changes;
-    changes > 0
 }

@@ -21,7 +21,7 @@ fn writable_replica() -> World {
 }
 
 fn tracked(world: &World) -> usize {
-    (0..2).map(|core| world.with(core, |shard, _| shard.data.own_expiries.len())).sum()
+    (0..2).map(|core| world.with(core, |shard, _| shard.data.own_expiries().len())).sum()
 }
 
 #[test]

@@ -356,7 +356,7 @@ fn eviction_outlasts_a_lock_on_all_keys() {
     world.send(world.connect(0), &format!("SET {} v\nMULTI\nDBSIZE\nEXEC", key(0, "k")));
     world.set_memory_pressure(0, true);
     world.run_tasks(0);
-    assert_eq!(world.with(0, |shard, _| (shard.data.key_count(), shard.data.eviction.is_on)), (1, true));
+    assert_eq!(world.with(0, |shard, _| (shard.data.key_count(), shard.data.is_evicting())), (1, true));
 }
 
 #[test]
@@ -535,7 +535,7 @@ fn memory_freed_during_a_compaction_triggers_another() {
     let compacts = |world: &World| {
         world.with(0, |shard, _| {
             shard.data.upkeep_mut().give_back_memory(&shard.env);
-            shard.data.upkeep.is_compacting
+            shard.data.upkeep().is_compacting
         })
     };
     let free_much = |world: &World| {
@@ -543,14 +543,14 @@ fn memory_freed_during_a_compaction_triggers_another() {
         compacts(world);
         drop(block);
     };
-    world.with(0, |shard, _| shard.data.upkeep.highest_bytes = memory::thread_bytes());
+    world.with(0, |shard, _| shard.data.upkeep_mut().highest_bytes = memory::thread_bytes());
     assert!(!compacts(&world));
     free_much(&world);
     assert!(compacts(&world));
     free_much(&world);
     assert!(compacts(&world));
     world.settle();
-    assert!(!world.with(0, |shard, _| shard.data.upkeep.is_compacting), "the first walk is over");
+    assert!(!world.with(0, |shard, _| shard.data.upkeep().is_compacting), "the first walk is over");
     assert!(compacts(&world), "another follows");
 }
 

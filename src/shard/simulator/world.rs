@@ -239,7 +239,7 @@ impl World {
                 moved |= self.run_tasks(core);
                 // Eviction sleeps at times, and resumes its waiting clients when it finds the limit lifted.
                 moved |=
-                    self.with(core, |shard, _| shard.data.eviction.is_on && !eviction::enforces_maxmemory(&shard.env));
+                    self.with(core, |shard, _| shard.data.is_evicting() && !eviction::enforces_maxmemory(&shard.env));
             }
             // A slot move sleeps too.
             moved |= self.shared.moves_slots.load(Ordering::Relaxed);
@@ -299,8 +299,8 @@ impl World {
         let mut data = BTreeMap::new();
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| {
-                for db in 0..shard.data.keyspace.databases() {
-                    let next = shard.data.keyspace.for_each_from(db, 0, usize::MAX, 0, |key, value, expiry| {
+                for db in 0..shard.data.keyspace().databases() {
+                    let next = shard.data.keyspace().for_each_from(db, 0, usize::MAX, 0, |key, value, expiry| {
                         let digest = key_digest(key, value, expiry.into()).hex();
                         let expires = expiry.map_or_else(String::new, |at_ms| format!(" until {at_ms}"));
                         data.insert((db, String::from_utf8_lossy(key).into_owned()), digest[..8].to_owned() + &expires);
@@ -351,7 +351,7 @@ impl World {
         let blocked = self.blocked_clients();
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| {
-                (0..shard.data.keyspace.databases()).for_each(|db| shard.rounds().database_changed(db))
+                (0..shard.data.keyspace().databases()).for_each(|db| shard.rounds().database_changed(db))
             });
         }
         self.settle();

@@ -70,7 +70,7 @@ impl Shard {
             .transactions
             .waiters
             .key(name)
-            .and_then(|key| self.data.keyspace.peek(name.db, name.key_hash(), key, self.env.now_ms));
+            .and_then(|key| self.data.keyspace().peek(name.db, name.key_hash(), key, self.env.now_ms));
         let (kind, value) = value.map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value)));
         let Some(turn) = self.transactions.waiters.next_turn(name, kind, &value) else { return self.end_round(name) };
         if turn.waiter.shard == self.env.id {
@@ -92,7 +92,7 @@ impl Shard {
 
     /// On the waiter's shard: runs the waiter's command, after borrowing its second key if it needs one.
     pub(in crate::shard) fn take_turn(&mut self, io: &mut ShardIo, serving: Serving) {
-        let Some((second, key)) = second_key_of(&self.clients, self.data.keyspace.hasher(), serving.turn) else {
+        let Some((second, key)) = second_key_of(&self.clients, self.data.keyspace().hasher(), serving.turn) else {
             return self.serve_turn(io, serving, None);
         };
         let socket = serving.turn.waiter.socket;
@@ -128,7 +128,7 @@ impl Shard {
         if checkout.granted {
             return self.serve_turn(io, serving, Some((owner, checkout)));
         }
-        match plan_of_waiter(&self.env, &self.data.keyspace, &self.clients, serving.turn) {
+        match plan_of_waiter(&self.env, self.data.keyspace(), &self.clients, serving.turn) {
             Some(plan) => self.postpone(io, serving, plan),
             // The client is not blocked any more.
             None => serving.give_back(&self.env, io, &mut self.transactions.ready_keys),
@@ -182,7 +182,7 @@ impl Shard {
 
     /// On the owner: takes a key back. A waiter that was served has already left the queues.
     pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, mut offer: ReadyKey) {
-        offer.checkout.put_back(&mut self.data.keyspace);
+        offer.checkout.put_back(self.data.keyspace_mut());
         self.process_returned_changes(io, &offer.checkout);
         if offer.postponed {
             return self.end_round(offer.name);

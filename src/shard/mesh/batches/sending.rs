@@ -25,7 +25,7 @@ impl Shard {
             return Step::Wait;
         }
         let mut plan = Plan::new(&self.env.slots, client.socket);
-        plan.command(&self.data.keyspace, self.env.commands.get(call.id), args, call.database);
+        plan.command(self.data.keyspace(), self.env.commands.get(call.id), args, call.database);
         let batch = self.batches.batch_of(client, call, 0, args);
         self.start_transaction(io, client, plan, batch);
         Step::Done
@@ -64,7 +64,7 @@ impl Shard {
         let mut claims = Claims::new();
         for request in &batch.requests {
             let command = self.env.commands.get(request.command);
-            for_each_lock(command, &batch.args(request), self.data.keyspace.hasher(), |key, mode| {
+            for_each_lock(command, &batch.args(request), self.data.keyspace().hasher(), |key, mode| {
                 claims.add(key, mode)
             });
         }

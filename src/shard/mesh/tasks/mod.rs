@@ -186,7 +186,7 @@ impl TaskCall {
         let answer = question(&self.core, shard, move |shard, io, answer| {
             let job = move |shard: &mut Shard, io: &mut ShardIo, locked: Outcome| {
                 let value = locked
-                    .and_then(|()| shard.env.check_node_state(traits, shard.data.in_script))
+                    .and_then(|()| shard.env.check_node_state(traits, shard.data.in_script()))
                     .map(|()| f(shard, io));
                 answer.send_from_shard(&shard.env, &mut shard.questions, io, value);
             };
@@ -207,7 +207,7 @@ impl TaskCall {
         }
         let mut plan = Plan::new(&self.slots(), self.socket);
         let begin = |shard: &mut Shard, io: &mut ShardIo, sender| {
-            keys.for_each(|key| plan.lock(shard.data.keyspace.hasher().hash(key)));
+            keys.for_each(|key| plan.lock(shard.data.keyspace().hasher().hash(key)));
             shard.begin_transaction(io, plan, Work::Task { socket: self.socket, sender, traits: self.traits });
         };
         self.lock(begin).await
@@ -223,7 +223,7 @@ impl TaskCall {
         let (sender, receiver) = self.core.tasks.oneshot();
         self.here(|shard, io| begin(shard, io, sender));
         let lock = receiver.await.transpose()?;
-        let allowed = self.here(|shard, _| shard.env.check_node_state(self.traits, shard.data.in_script));
+        let allowed = self.here(|shard, _| shard.env.check_node_state(self.traits, shard.data.in_script()));
         if allowed.is_err() {
             self.unlock(lock);
         }
@@ -284,7 +284,7 @@ impl Shard {
         if !in_block {
             return f(self, io);
         }
-        self.data.keyspace.set_expiry_mode(ExpiryMode::Hidden);
+        self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
         let real_ms = self.env.now_ms;
         self.env.now_ms = now_ms.unwrap_or(real_ms);
         let result = f(self, io);

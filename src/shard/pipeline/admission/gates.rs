@@ -63,9 +63,9 @@ impl Shard {
             log_backpressure: self.gates.log_backpressure,
             moving: self.slot_moves.is_on(),
             cluster: self.env.config.cluster_enabled,
-            unsaved: self.env.config.syncs_always() || self.data.unsaved.is_waited_for(),
+            unsaved: self.env.config.syncs_always() || self.data.unsaved().is_waited_for(),
         };
         let watches = self.watches_keys();
-        self.data.keyspace.changes.set_recording(watches);
+        self.data.keyspace_mut().changes.set_recording(watches);
     }
 }

@@ -27,7 +27,7 @@ impl KeyClaims<'_> {
     /// script must wait for them.
     pub fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
         for key in declared_keys(args, invocation.keys) {
-            let hash = footprint.hash(self.data.keyspace.hasher(), key);
+            let hash = footprint.hash(self.data.keyspace().hasher(), key);
             if footprint.transaction.is_none() && !self.claim_here(footprint, hash) {
                 return false;
             }
@@ -85,7 +85,7 @@ impl KeyClaims<'_> {
                 single = Some(self.claim_key(invocation, footprint, db, key, changes, &mut need));
             }
             _ => for_each_claim(command, args, footprint.database, |db, key, changes| {
-                if db < self.data.keyspace.databases() {
+                if db < self.data.keyspace().databases() {
                     self.claim_key(invocation, footprint, db, key, changes, &mut need);
                 }
             }),
@@ -109,7 +109,7 @@ impl KeyClaims<'_> {
         changes: bool,
         need: &mut Option<Need>,
     ) -> KeyHash {
-        let hash = footprint.hash(self.data.keyspace.hasher(), key);
+        let hash = footprint.hash(self.data.keyspace().hasher(), key);
         let (name, is_here) = ((db, hash.hash), self.env.slots.shard_of(hash.slot) == self.env.id);
         match footprint.keys.get(&name).copied() {
             Some(known) if known.has_image || known.was_read && !changes => return hash,

@@ -198,7 +198,11 @@ async fn delete(call: &Call, keys: &[Key]) -> Outcome {
         deleted.await.ok_or(SHUTTING_DOWN)?;
     }
     let command: OwnedArgs = [&b"DEL"[..]].into_iter().chain(keys).collect();
-    call.here(|shard, _| shard.log_for_call(call, |shard| shard.log_command(database, &command.args())));
+    call.here(|shard, _| {
+        shard
+            .data
+            .log_for_call(&mut shard.clients, call, |data| data.log_command(shard.gates, database, &command.args()))
+    });
     Ok(())
 }
 
@@ -227,7 +231,7 @@ fn delete_migrated(env: &Env, data: &mut Data, database: usize, keys: &[Key]) {
         let mut view = data.view(database, env.now_ms, false);
         if view.discard(key) {
             view.event(key, EventClass::Generic, "del");
-            data.changes += 1;
+            data.add_changes(1);
         }
     }
 }
