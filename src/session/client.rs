@@ -384,10 +384,10 @@ impl Client {
 
     /// Returns the size of all pending output, in bytes.
     pub fn output_bytes(&self) -> usize {
-        let kept = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
+        let deferred = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());
         let unsaved = self.output.awaiting_fsync.as_ref().map_or(0, |unsaved| unsaved.1.len());
-        self.written_bytes() + unsaved + held + self.output.sending_bytes + kept
+        self.written_bytes() + unsaved + held + self.output.sending_bytes + deferred
     }
 
     /// Returns the number of bytes written for the client but not yet passed to its socket.

@@ -2,7 +2,8 @@
 //!
 //! A [`Session`] is the context that commands run in (database, protocol, modes), whether they come from a client or
 //! from a primary's stream. A [`client::Client`] is a session plus its replies and MULTI state. The
-//! [`table::ClientTable`] holds the clients of one shard.
+//! [`table::ClientTable`] holds the clients of one shard, and `replying.rs` has its methods for writing a reply and
+//! for resuming or ending a client.
 //!
 //! Replies are sent in command order, whichever shard responds first ([`reply_queue`]).
 //!

@@ -111,3 +111,29 @@ impl ClientTable {
         self.mark_for_flush(client);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::client::tests::client;
+
+    #[test]
+    fn an_error_replaces_a_partly_written_reply() {
+        let (mut clients, mut stats, mut client) = (ClientTable::default(), ShardStats::new(0), client(0));
+        let succeeded = clients.reply(&mut stats, &mut client, |out| {
+            out.ok();
+            Err(Error::text("ERR no"))
+        });
+        assert!(!succeeded);
+        assert_eq!(&client.output.ready.buf[..], b"-ERR no\r\n");
+        assert_eq!(clients.begin_flush(), [client.socket]);
+    }
+
+    #[test]
+    fn a_muted_client_is_ended_without_an_error() {
+        let (mut clients, mut stats, mut client) = (ClientTable::default(), ShardStats::new(0), client(0));
+        client.session.reply_mode = ReplyMode::Off;
+        clients.end_with_error(&mut stats, &mut client, &Error::Syntax);
+        assert!(client.paused_by.has(PauseReason::ENDING) && client.output.ready.is_empty());
+    }
+}

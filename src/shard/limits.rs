@@ -6,11 +6,11 @@ pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES, MAX_PEN
 
 /// Maximum commands per connection per turn. The rest waits for the next tick, so that one pipeline cannot delay other
 /// clients.
-pub const COMMANDS_A_TURN: usize = 4096;
+pub const COMMANDS_PER_TURN: usize = 4096;
 
 /// Maximum output bytes that a connection may produce per turn, not counting the last reply. This lets
 /// [`OUTPUT_PAUSE_BYTES`] and `client-output-buffer-limit` apply before a whole pipeline's replies are written.
-pub const OUTPUT_A_TURN_BYTES: usize = 1024 * 1024;
+pub const OUTPUT_PER_TURN_BYTES: usize = 1024 * 1024;
 
 /// Command time that all heavy clients of a shard share per tick. The command that exceeds it finishes, and the rest
 /// wait.
@@ -42,7 +42,7 @@ pub const COALESCE_BYTES: usize = 16 * 1024;
 pub const OUTBOX_BATCHES: usize = 64;
 
 /// Maximum unreceived messages to another shard while its held-back commands keep running. Each may be an answer of
-/// [`OUTPUT_A_TURN_BYTES`], and a descheduled executor receives none.
+/// [`OUTPUT_PER_TURN_BYTES`], and a descheduled executor receives none.
 pub const MAX_ANSWERS_IN_FLIGHT: usize = 4;
 
 /// Maximum buffered input of a paused client. Beyond it, the socket is not read until the client resumes.

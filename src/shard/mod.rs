@@ -354,7 +354,7 @@ impl Shard {
     /// Resumes the clients and batches that are scheduled for this tick.
     fn resume_waiting(&mut self, io: &mut ShardIo) {
         self.fairness.begin_tick(self.env.now_ms, self.fairness.has_heavy_work(&self.batches));
-        let looks_for_stream = self.replication.late_reads.suspend_check(&self.env, io);
+        let is_stream_check_due = self.replication.late_reads.suspend_check(&self.env, io);
         // A task may have ended a pause.
         self.resume_after_pause(io);
         if self.batches.has_held_back() {
@@ -366,7 +366,7 @@ impl Shard {
                 self.resume_input(io, socket);
             }
         }
-        self.replication.late_reads.set_check(looks_for_stream);
+        self.replication.late_reads.set_check(is_stream_check_due);
     }
 
     /// Sets the time that the following commands see, and starts timing the tick.

@@ -155,12 +155,12 @@ fn commands_and_scripts() -> Table {
         )
         .row(
             "commands of one connection in one turn",
-            shard::COMMANDS_A_TURN,
+            shard::COMMANDS_PER_TURN,
             "The shard serves its other clients before this one resumes.",
         )
         .row(
             "replies to one connection in one turn",
-            bytes(shard::OUTPUT_A_TURN_BYTES),
+            bytes(shard::OUTPUT_PER_TURN_BYTES),
             "The current command finishes, and the shard then serves its other clients.",
         )
         .row(

@@ -6,7 +6,7 @@ use crate::session::client::{Client, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
 use crate::shard::cluster::is_bus_behind;
 use crate::shard::data::Data;
-use crate::shard::limits::{OUTBOX_BATCHES, OUTPUT_A_TURN_BYTES};
+use crate::shard::limits::{OUTBOX_BATCHES, OUTPUT_PER_TURN_BYTES};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Notice, ShardIo, post_notice};
 
@@ -66,21 +66,18 @@ pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &S
 #[cold]
 pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, client: &mut Client) {
     let unread = client.output.ready.len() + client.output.sending_bytes;
-    let kept = if !client.paused_by.has(PauseReason::OUTPUT) || client.output.replies.is_empty() {
+    let held = if !client.paused_by.has(PauseReason::OUTPUT) || client.output.replies.is_empty() {
         HeldBackOn::Nowhere
-    } else if unread > OUTPUT_A_TURN_BYTES {
+    } else if unread > OUTPUT_PER_TURN_BYTES {
         HeldBackOn::Everywhere
     } else {
         // The queued output is waiting for that reply, so its shard must keep running.
         client.output.replies.first_awaited().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
     };
-    let before = std::mem::replace(&mut client.output.held_back, kept);
+    let before = std::mem::replace(&mut client.output.held_back, held);
     let (here, socket) = (env.id, client.socket);
-    for shard in (0..env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != kept.is_on(*shard)) {
-        post_notice(
-            io,
-            shard,
-            if kept.is_on(shard) { Notice::StopsReading(socket) } else { Notice::ReadsAgain(socket) },
-        );
+    for shard in (0..env.shards()).filter(|shard| *shard != here && before.is_on(*shard) != held.is_on(*shard)) {
+        let notice = if held.is_on(shard) { Notice::StopsReading(socket) } else { Notice::ReadsAgain(socket) };
+        post_notice(io, shard, notice);
     }
 }

@@ -90,7 +90,7 @@ impl Fairness {
 
     /// Decides whether new input from an unpaused client runs now or waits for a slice.
     #[inline]
-    pub fn schedule_input(&mut self, batches: &Batches, now_ms: u64, client: &mut Client) {
+    pub(in crate::shard) fn schedule_input(&mut self, batches: &Batches, now_ms: u64, client: &mut Client) {
         if !client.output.queued && client.output.replies.is_empty() {
             client.traffic.usage.begin_burst();
         }
@@ -102,12 +102,12 @@ impl Fairness {
     }
 
     /// Whether heavy work that arrives now need not wait for the end of the tick.
-    pub fn may_run_heavy(&self, batches: &Batches, now_ms: u64) -> bool {
+    pub(in crate::shard) fn may_run_heavy(&self, batches: &Batches, now_ms: u64) -> bool {
         self.has_slice_left() && !self.has_heavy_work(batches) && !self.has_light_clients(now_ms)
     }
 
     #[inline]
-    pub fn has_heavy_work(&self, batches: &Batches) -> bool {
+    pub(in crate::shard) fn has_heavy_work(&self, batches: &Batches) -> bool {
         self.has_queued() || batches.has_held_back()
     }
 

@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::resp::parser::{Limits, Parsed};
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::limits::{COMMANDS_A_TURN, MAX_STRING_BYTES, OUTPUT_A_TURN_BYTES};
+use crate::shard::limits::{COMMANDS_PER_TURN, MAX_STRING_BYTES, OUTPUT_PER_TURN_BYTES};
 use crate::shard::{Shard, ShardIo};
 
 /// Why parsing stopped.
@@ -89,7 +89,7 @@ impl Shard {
             client.output.pipeline_began_ms = None;
         }
         let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
-        let turn = Turn { enough_bytes: client.written_bytes() + OUTPUT_A_TURN_BYTES, slice_end };
+        let turn = Turn { enough_bytes: client.written_bytes() + OUTPUT_PER_TURN_BYTES, slice_end };
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
         let nanoseconds = self.metrics.nanoseconds_since(began);
         connection.client.traffic.usage.add(nanoseconds);
@@ -202,12 +202,12 @@ impl Shard {
     }
 }
 
-/// Ends the client's turn once it has run `COMMANDS_A_TURN` commands or its output has passed `enough`.
+/// Ends the client's turn once it has run `COMMANDS_PER_TURN` commands or its output has passed `enough`.
 #[inline]
 fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, enough: usize) {
     // Local replies also queue up after a pending reply from another shard.
     client.limit_replies();
-    if (commands >= COMMANDS_A_TURN || client.written_bytes() > enough) && !client.paused_by.any() {
+    if (commands >= COMMANDS_PER_TURN || client.written_bytes() > enough) && !client.paused_by.any() {
         client.paused_by.add(PauseReason::TURN);
         clients.schedule(client.socket);
     }

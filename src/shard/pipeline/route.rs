@@ -46,8 +46,8 @@ impl Shard {
         }
         match command.handler {
             Handler::Data(handler) => {
-                let call =
-                    Call { hash: known.hash, ..Call::of(client, id, handler, client.touches(&self.env.commands, id)) };
+                let touches = client.touches(&self.env.commands, id);
+                let call = Call { hash: known.hash, ..Call::of(client, id, handler, touches) };
                 self.execute_data(io, client, &call, args, known.slot)
             }
             Handler::Server(server) => {
@@ -91,17 +91,10 @@ impl Shard {
         args: &Args<'_>,
         slot: Option<u16>,
     ) -> Step {
+        let is_locked =
+            || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace.hasher());
         match locate(&self.env, &self.dispatch, &mut self.metrics.stats.counters, call.id, args, slot) {
-            Location::Here
-                if self.gates.locks
-                    && !self.transactions.locks.are_free(
-                        self.env.commands.get(call.id),
-                        args,
-                        self.data.keyspace.hasher(),
-                    ) =>
-            {
-                self.defer_here(client, call, args)
-            }
+            Location::Here if self.gates.locks && is_locked() => self.defer_here(client, call, args),
             Location::Here => self.execute_here(io, client, call, args),
             Location::There(shard) => {
                 let counters = &mut self.metrics.stats.counters;

@@ -8,7 +8,7 @@ use super::world::{Peer, World};
 use crate::base::clock;
 use crate::runtime::Event;
 use crate::runtime::Service;
-use crate::shard::limits::{HEAVY_BATCHES_WAITING, LONG_SLICE_NS, OUTPUT_A_TURN_BYTES, SLICE_NS};
+use crate::shard::limits::{HEAVY_BATCHES_WAITING, LONG_SLICE_NS, OUTPUT_PER_TURN_BYTES, SLICE_NS};
 use crate::types::rng::Rng;
 
 const COMMANDS_PER_SLICE: u64 = 10;
@@ -168,7 +168,7 @@ fn too_many_heavy_batches_do_not_wait_for_slices() {
     for large_replies in [0, 3] {
         let (mut world, large) = (World::new(2), key(1, "large"));
         let client = heavy_client(&mut world);
-        world.send(client, &format!("SETRANGE {large} {OUTPUT_A_TURN_BYTES} x"));
+        world.send(client, &format!("SETRANGE {large} {OUTPUT_PER_TURN_BYTES} x"));
         world.settle();
         world.send(client, &format!("GET {large}\n").repeat(large_replies));
         let mut most = 0;

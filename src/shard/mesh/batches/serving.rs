@@ -6,7 +6,7 @@ use crate::resp::{Args, Out};
 use crate::runtime::REPLICATION;
 use crate::session::batch::{Batch, Request, Response};
 use crate::shard::data::eviction::is_memory_full;
-use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_A_TURN_BYTES};
+use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_PER_TURN_BYTES};
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::held_back::Queue;
 use crate::shard::pipeline::call::{Call, Route};
@@ -126,7 +126,7 @@ impl Shard {
         let slice_end = slice_end.max(self.metrics.command_began());
         let mut rest: Option<Box<Batch>> = None;
         self.run_each(batch, |shard, request, args, out| {
-            let is_enough = out.len() > OUTPUT_A_TURN_BYTES
+            let is_enough = out.len() > OUTPUT_PER_TURN_BYTES
                 || shard.gates.full && shard.evictor().has_filled_memory(request.command);
             if rest.is_some() || is_enough {
                 let rest = rest.get_or_insert_with(|| shard.batches.take());
@@ -154,14 +154,9 @@ impl Shard {
         }
         let pauses = self.gates.paused
             && self.transactions.postponed.must_wait(&self.env, &self.gates, from, std::slice::from_ref(request));
-        if !pauses
-            && (!self.gates.locks
-                || self.transactions.locks.are_free(
-                    self.env.commands.get(request.command),
-                    args,
-                    self.data.keyspace.hasher(),
-                ))
-        {
+        let (locks, keyspace) = (&self.transactions.locks, &self.data.keyspace);
+        let is_locked = || !locks.are_free(self.env.commands.get(request.command), args, keyspace.hasher());
+        if !(pauses || self.gates.locks && is_locked()) {
             return false;
         }
         let mut waiting = self.batches.take();

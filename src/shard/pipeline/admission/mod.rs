@@ -1,40 +1,43 @@
 //! Admission: the one place that refuses or delays a command before it runs.
 //!
-//! On arrival, on the client's shard, in this order. Paths that start with `/` are relative to `shard/`.
+//! On arrival, on the client's shard, in this order. Paths with a folder start at `shard/`.
 //!
 //! | condition | result | decided in |
 //! |---|---|---|
 //! | an HTTP request | connection ends | this file |
-//! | unknown command, wrong arity | ERR | `src/commands/lookup.rs` |
+//! | unknown command, wrong arity | ERR | this file |
 //! | not logged in | NOAUTH | `acl.rs` |
 //! | the user lacks a permission | NOPERM | `acl.rs` |
 //! | a RESP2 subscriber sends an ordinary command | ERR | `acl.rs` |
 //! | a BARRIER command while replies are pending | waits | this file |
 //! | DEBUG without `enable-debug-command` | ERR | this file |
-//! | keys of another node or of several slots | CROSSSLOT, CLUSTERDOWN, MOVED | `/cluster/checks.rs` |
-//! | the cluster role is changing, or the bus lags | waits | `/cluster/checks.rs` |
+//! | keys of another node or of several slots | CROSSSLOT, CLUSTERDOWN, MOVED | `cluster/checks.rs` |
+//! | the cluster role is changing, or the bus lags | waits | `cluster/checks.rs` |
 //! | slots are about to move between shards | waits | this file |
 //! | a replica, for a client with CAPA redirect | REDIRECT; waits during FAILOVER | `redirect.rs` |
 //! | a write that the disk cannot take | MISCONF | `node_state.rs` |
 //! | a write while Sentinels may be replacing a busy primary | BUSY | `node_state.rs` |
 //! | a write with too few replicas, or on a replica | NOREPLICAS, READONLY | `node_state.rs` |
 //! | stale or incomplete data | MASTERDOWN, LOADING | `node_state.rs` |
-//! | a read while the primary's stream has unapplied writes | waits | `/replication/late_reads.rs` |
-//! | CLIENT PAUSE, or a write pause of the node | waits | `/clients/pauses.rs` |
+//! | a read while the primary's stream has unapplied writes | waits | `replication/late_reads.rs` |
+//! | CLIENT PAUSE, or a write pause of the node | waits | `clients/pauses.rs` |
 //! | a write while the control executor lags | waits | this file |
-//! | a command that may allocate, far above `maxmemory` | waits | `/data/eviction.rs` |
+//! | a command that may allocate, far above `maxmemory` | waits | `data/eviction.rs` |
 //!
 //! A data command can run much later and on another shard, so [`Shard::admit`] checks it again there:
 //!
 //! | condition | result | decided in |
 //! |---|---|---|
-//! | the slot has moved or is migrating | MOVED, ASK, TRYAGAIN, CLUSTERDOWN | `/cluster/checks.rs` |
+//! | the slot has moved or is migrating | MOVED, ASK, TRYAGAIN, CLUSTERDOWN | `cluster/checks.rs` |
 //! | the node's state, as above | MISCONF to LOADING | `node_state.rs` |
-//! | eviction cannot make room | OOM | `/data/eviction.rs` |
+//! | eviction cannot make room | OOM | `data/eviction.rs` |
 //!
-//! Between the two, a command can wait for locks, and gets BUSY if a busy script holds them (`/transactions/busy.rs`).
-//! Blocks, scripts and tasks call the same checks once they have their locks. A pause that overtakes a command in flight
-//! holds it in `/transactions/postponed.rs`.
+//! Between the two, a command can wait for locks, and gets BUSY if a busy script holds them (`transactions/busy.rs`).
+//! A pause that overtakes a command in flight holds it in `transactions/postponed.rs`. Blocks, scripts and tasks call
+//! the same checks once they have their locks.
+//!
+//! Errors that are specific to a command are not admission. Those of queueing in MULTI, including OOM, start in
+//! `pipeline/route.rs`. Those of server commands, such as BUSY for PING and SAVE, are in `server/`.
 //!
 //! In the usual state a command pays three branches: one for its session, one for BARRIER and one for the [`Gates`].
 
