@@ -5,8 +5,8 @@ use std::rc::Rc;
 use super::footprint::{Effect, Footprint};
 use super::invocation::Invocation;
 use super::{Attempt, Need};
+use crate::acl::Denial;
 use crate::acl::limits::MAX_LOGGED_PER_SCRIPT;
-use crate::acl::{Denial, Request};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
@@ -183,14 +183,14 @@ impl Shard {
         if invocation.origin.from_primary {
             return Ok(());
         }
-        if self.gates.guarded && self.refuses_stale_data() && !command.flags.has(Flags::STALE) {
+        if self.gates.guarded && self.env.refuses_stale_data() && !command.flags.has(Flags::STALE) {
             return Err(STALE);
         }
         if let Some(user) = &invocation.user {
-            let request = self.acl_request(id, &call.args, footprint.database);
+            let request = self.env.acl_request(id, &call.args, footprint.database);
             if let Err(denial) = user.check(&request) {
                 let error = denial.error("ERR ACL failure in script: ");
-                self.count_denial(denial.reason);
+                self.metrics.count_denial(denial.reason);
                 denials.extend((denials.len() < MAX_LOGGED_PER_SCRIPT).then_some(denial));
                 return Err(error);
             }
@@ -204,7 +204,7 @@ impl Shard {
             return Err(WRITES_TOO_LARGE);
         }
         if !footprint.wrote && self.gates.guarded {
-            self.check_node_state(traits)?;
+            self.env.check_node_state(traits, self.data.in_script)?;
             if command.flags.has(Flags::WRITE) && !footprint.is_busy {
                 self.env.shared.long_scripts.check_writes(self.env.role)?;
             }
@@ -299,7 +299,7 @@ fn check_acl(env: &Env, invocation: &Invocation, database: usize, call: ScriptCa
     match env.commands.lookup(&call.args) {
         Some(id) if !env.commands.get(id).accepts_arg_count(call.args.len()) => out.error(ARITY.message()),
         Some(id) => {
-            let request = Request { commands: &env.commands, id, args: call.args, database };
+            let request = env.acl_request(id, &call.args, database);
             out.int(invocation.user.as_ref().is_none_or(|user| user.check(&request).is_ok()).into());
         }
         None => out.error("ERR Invalid command passed to redis.acl_check_cmd()"),
@@ -364,7 +364,7 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
         footprint.log.extend(&log);
     }
     core.with(|shard, _| {
-        shard.record_call(&task, id, &outcome, started);
+        task.record(&mut shard.slot_moves, &mut shard.metrics, id, &outcome, started);
         match outcome {
             Ok(out) if out.len() as u64 > shard.env.config.script_max_memory => {
                 fail_call(&mut shard.metrics, &mut call, &REPLY_TOO_LARGE);

@@ -28,6 +28,7 @@ pub use invocation::is_script;
 pub use long::{LongScripts, check_no_busy_script};
 pub use suspended::Job;
 
+use super::mesh::backpressure;
 use super::mesh::batches::Batches;
 use super::{Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
@@ -197,14 +198,14 @@ impl Shard {
             Err(error) => Ending::NotRun(error, CallResult::Failed),
         };
         if let Some(denials) = ending.take_denials() {
-            self.log_script_denials(denials, &self.client_line(Some(io), client));
+            self.access.log_script_denials(&self.env.config, denials, &self.client_line(Some(io), client));
         }
         self.clients.ensure_output_buffer(client);
         let response = self.write_script_reply(ending, started, &mut client.output.ready);
         client.output.reply_needs_fsync |= response.reply_needs_fsync;
-        self.record_run(client, id, args, &response);
+        self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
         self.flush_deferred_pushes(client);
-        self.apply_backpressure(io, client);
+        backpressure::apply(&self.env, &mut self.clients, io, client);
     }
 
     /// Runs a script from another shard's client whose declared keys are all here.
@@ -285,7 +286,7 @@ impl Shard {
             }
         }
         if self.gates.guarded {
-            self.check_node_state(*traits).map_err(|error| (error, CallResult::Rejected))?;
+            self.env.check_node_state(*traits, self.data.in_script).map_err(|error| (error, CallResult::Rejected))?;
         }
         if is_out_of_memory && traits.flags().has(Flags::DENYOOM) && !invocation.in_block {
             return Err((Error::OutOfMemory, CallResult::Rejected));

@@ -21,6 +21,7 @@ use crate::runtime::Core;
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
 use crate::session::table::ClientTable;
 use crate::shard::control::{Acknowledged, Control};
+use crate::shard::pipeline::admission::redirect::redirect_error;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Notice, Shard, ShardIo, send_to_control};
 use crate::transaction::coordinator::ShardSet;
@@ -83,7 +84,7 @@ impl Shard {
             Some(block) => {
                 self.start_waiting(io, client, call, args, block, response.nanoseconds);
             }
-            None => self.record_run(client, call.id, args, &response),
+            None => self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response),
         }
     }
 
@@ -216,7 +217,7 @@ impl Shard {
             self.end_waiting(io, client);
             self.reject(io, client, id, &error);
             self.drop_reply_if_muted(client, start);
-            return self.resume_client(client, PauseReason::BLOCKED);
+            return self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
         }
         self.metrics.begin_command();
         self.data.blocking = Blocking { ready_key: Some(argument), ..Blocking::default() };
@@ -229,10 +230,10 @@ impl Shard {
             return;
         }
         if let Some(blocked) = self.end_waiting(io, client) {
-            self.record_run(client, id, &blocked.args.args(), &response);
+            self.metrics.record_run(&self.env, &mut self.clients, client, id, &blocked.args.args(), &response);
         }
         self.drop_reply_if_muted(client, start);
-        self.resume_client(client, PauseReason::BLOCKED);
+        self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
     }
 
     /// Drops the reply that was just written, if the client does not want it.
@@ -251,7 +252,7 @@ impl Shard {
         let start = client.reply_start();
         let at_timeout = blocked.at_timeout;
         let failed = error.is_some();
-        self.reply(client, |out| match error {
+        self.clients.reply(&mut self.metrics.stats, client, |out| match error {
             Some(error) => Err(error),
             None => {
                 at_timeout.write(out);
@@ -262,9 +263,9 @@ impl Shard {
         let result = if failed { CallResult::Failed } else { CallResult::Ok };
         self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
         if self.metrics.observes(blocked.nanoseconds) {
-            self.observe(client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
+            self.metrics.observe(&self.env, client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
         }
-        self.resume_client(client, PauseReason::BLOCKED);
+        self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
         true
     }
 
@@ -287,12 +288,14 @@ impl Shard {
             self.with_connection(socket, |shard, connection| {
                 let flags =
                     connection.client.blocked.as_ref().map(|blocked| shard.env.commands.get(blocked.command).flags);
-                if let Some(redirect) = flags.and_then(|flags| shard.redirect_error(&connection.client, flags)) {
+                if let Some(redirect) = flags.and_then(|flags| {
+                    redirect_error(&shard.env, shard.replication.primary.as_ref(), &connection.client, flags)
+                }) {
                     shard.abort_wait(io, &mut connection.client, Some(redirect));
                     return;
                 }
                 shard.abort_wait(io, &mut connection.client, Some(ROLE_CHANGED));
-                shard.end_client(&mut connection.client);
+                shard.clients.end(&mut connection.client);
             });
         }
     }

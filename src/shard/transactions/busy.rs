@@ -97,9 +97,9 @@ impl Shard {
                 self.with_connection(socket, |shard, connection| {
                     let client = &mut connection.client;
                     if !std::mem::take(&mut client.output.muted) {
-                        shard.reply_error(client, &error);
+                        shard.clients.reply_error(&mut shard.metrics.stats, client, &error);
                     }
-                    shard.resume_client(client, PauseReason::TRANSACTION);
+                    shard.clients.resume(&shard.env.commands, client, PauseReason::TRANSACTION);
                 });
             }
             Work::Block { socket } => {

@@ -134,7 +134,7 @@ impl Shard {
                 self.with_connection(socket, |shard, connection| {
                     shard.run_checked_out_command(io, &mut connection.client, &batch);
                 });
-                self.recycle(batch);
+                self.batches.recycle(batch);
                 self.end_transaction(io, number);
             }
             Some(Work::Block { socket }) => {

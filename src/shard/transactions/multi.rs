@@ -25,6 +25,7 @@ use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::multi::{Multi, Needs, Running, Tentative};
 use crate::shard::limits::TENTATIVE_REPLY_BYTES;
 use crate::shard::mesh::batches::Batches;
+use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::admission::node_state::traits_of;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Message, Shard, ShardIo};
@@ -92,7 +93,7 @@ impl Shard {
         if self.gates.memory_limit {
             self.make_room_for(traits.flags())?;
         }
-        let origin = Origin { touches: self.touches(client, id), ..client.origin() };
+        let origin = Origin { touches: client.touches(&self.env.commands, id), ..client.origin() };
         let Some(multi) = &mut client.block.queued else { return Err(EXEC_WITHOUT) };
         multi.batch.push(Origin { database: multi.database as u16, ..origin }, id, args, None);
         multi.traits = multi.traits.and(traits);
@@ -109,7 +110,7 @@ impl Shard {
     pub(in crate::shard) fn forget_block(&mut self, client: &mut Client) -> Option<()> {
         client.session.modes.in_multi = false;
         let multi = client.block.queued.take()?;
-        self.recycle(multi.batch);
+        self.batches.recycle(multi.batch);
         Some(())
     }
 
@@ -127,12 +128,12 @@ impl Shard {
             Ok(())
         };
         if let Err(error) = refused {
-            self.recycle(batch);
+            self.batches.recycle(batch);
             self.forget_watched(io, watched);
             return Err(error);
         }
         // Only the client's shard can refuse individual commands of a block.
-        if client.session.restricted_user().is_some_and(|user| !self.allows_block(user, &batch)) {
+        if client.session.restricted_user().is_some_and(|user| !allows_block(&self.env, user, &batch)) {
             needs = needs.max(Needs::HomeShard);
         }
         let (started, fetches) = (clock::ticks(), needs == Needs::Everything);
@@ -208,7 +209,7 @@ impl Shard {
         }
         running.batch.block = Some(Box::new(Block { watched, verdict: Verdict::Runs }));
         client.paused_by.add(PauseReason::TRANSACTION);
-        self.post_batch(io, shard);
+        self.batches.post(&mut self.metrics.stats.counters, io, shard);
         io.post(shard, Message::Requests(running.batch));
     }
 
@@ -281,7 +282,7 @@ impl Shard {
         {
             return Verdict::Refused(redirection);
         }
-        let refused = if self.gates.guarded { self.check_node_state(traits) } else { Ok(()) };
+        let refused = if self.gates.guarded { self.env.check_node_state(traits, self.data.in_script) } else { Ok(()) };
         match refused {
             Err(error) => Verdict::Refused(aborted_by(&error)),
             Ok(()) if broken => Verdict::WatchFailed,
@@ -340,7 +341,7 @@ impl Shard {
             Ok(()) => self.execute_in_block(io, client, id, touches, visiting, &args),
             Err(error) => {
                 self.metrics.stats.record_rejected(id.index());
-                self.reply_error(client, &error);
+                self.clients.reply_error(&mut self.metrics.stats, client, &error);
             }
         }
         running.log = self.data.log.leave_block();
@@ -374,7 +375,7 @@ impl Shard {
                 self.execute_here(io, client, &call, args);
             }
             Handler::Server(server) => self.execute_server(io, client, id, server, args),
-            Handler::Container => self.reply_error(client, &Error::Syntax),
+            Handler::Container => self.clients.reply_error(&mut self.metrics.stats, client, &Error::Syntax),
         }
         if self.gates.monitors && monitor::is_shown(command.flags) {
             self.feed_monitors(io, client, id, args);
@@ -388,7 +389,7 @@ impl Shard {
             self.revoke_if_lost(client, tentative);
         }
         self.data.log.enter_block(log);
-        self.recycle(batch);
+        self.batches.recycle(batch);
         if let Some(number) = transaction {
             self.end_transaction(io, number);
         }
@@ -407,7 +408,7 @@ impl Shard {
         if client.paused_by.has(PauseReason::TRANSACTION) {
             self.show_exec(io, client);
             client.output.muted = false;
-            self.resume_client(client, PauseReason::TRANSACTION);
+            self.clients.resume(&self.env.commands, client, PauseReason::TRANSACTION);
         }
     }
 
@@ -449,7 +450,14 @@ impl Shard {
                 let args = batch.args(request);
                 client.traffic.usage.add(response.nanoseconds);
                 if shard.metrics.observes(response.nanoseconds) {
-                    shard.observe(client, request.command, &args, response.nanoseconds, response.reply_bytes as usize);
+                    shard.metrics.observe(
+                        &shard.env,
+                        client,
+                        request.command,
+                        &args,
+                        response.nanoseconds,
+                        response.reply_bytes as usize,
+                    );
                 }
                 if shard.gates.monitors && monitor::is_shown(shard.env.commands.get(request.command).flags) {
                     shard.feed_monitors(io, client, request.command, &args);
@@ -457,7 +465,7 @@ impl Shard {
             }
             shard.show_exec(io, client);
             shard.clients.mark_for_flush(client);
-            shard.resume_client(client, PauseReason::TRANSACTION);
+            shard.clients.resume(&shard.env.commands, client, PauseReason::TRANSACTION);
         });
     }
 
