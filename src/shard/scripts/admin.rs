@@ -49,7 +49,7 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let reply = call.here(|shard, _| {
         let reply = build_reply(call.proto, |out| shard.scripts.engine.function_command(&call.args(), out))?;
         shard.data.changes += 1;
-        shard.log_call(&call);
+        shard.data.log_call(shard.gates, &mut shard.clients, &call);
         Ok(reply)
     });
     call.unlock(lock);

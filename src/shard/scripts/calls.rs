@@ -1,17 +1,16 @@
-//! `redis.call`: checks which commands a script may use, and runs them.
+//! `redis.call`: runs the commands of a script, within the script's time slice.
 
 use std::rc::Rc;
 
 use super::footprint::{Effect, Footprint};
 use super::invocation::Invocation;
+use super::rules::{ARITY, NOT_ALLOWED, Rules};
 use super::{Attempt, Need};
 use crate::acl::Denial;
-use crate::acl::limits::MAX_LOGGED_PER_SCRIPT;
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
-use crate::commands::traits::CombinedFlags;
-use crate::commands::{Error, Flags, Handler, Outcome, Server};
+use crate::commands::{Error, Flags, Handler, Server};
 use crate::net::Endpoints;
 use crate::observe::monitor::{self, Source};
 use crate::observe::stats::CallResult;
@@ -23,22 +22,20 @@ use crate::session::Session;
 use crate::session::batch::Origin;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
+use crate::shard::data::Data;
 use crate::shard::limits::SCRIPT_SLICE;
 use crate::shard::mesh::tasks;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::{Call, DataHandler};
 use crate::shard::pipeline::metrics::Metrics;
+use crate::shard::push::monitor::monitor_line;
+use crate::shard::push::pubsub::PubSub;
 use crate::shard::{Env, Shard, ShardIo, server};
 use crate::tracking::Reader;
 
 const UNKNOWN: Error = Error::text("ERR Unknown Redis command called from script");
-const ARITY: Error = Error::text("ERR Wrong number of args calling Redis command from script");
-const NOT_ALLOWED: Error = Error::text("ERR This Redis command is not allowed from script");
-const READ_ONLY: Error = Error::text("ERR Write commands are not allowed from read-only scripts.");
-const STALE: Error = Error::text("ERR Can not execute the command on a stale replica");
 const REPLY_TOO_LARGE: Error =
     Error::text("ERR the reply is larger than script-max-memory or client-output-buffer-limit allows");
-const WRITES_TOO_LARGE: Error =
-    Error::text("OOM the writes of this script take more than script-max-memory in the replication log");
 
 impl Shard {
     /// Runs an attempt for one time slice. Returns `Ok` if the script has finished.
@@ -78,7 +75,7 @@ impl Shard {
                     let took = self.call_for_script(io, invocation, footprint, denials, &mut run.call())?;
                     *is_calling = false;
                     if invocation.origin.from_primary {
-                        self.check_replayed_call(run.call().reply);
+                        self.replication.check_replayed_call(&self.env, run.call().reply);
                     }
                     took
                 }
@@ -106,7 +103,10 @@ impl Shard {
             return Ok(fail_call(&mut self.metrics, call, &UNKNOWN));
         };
         let command = self.env.commands.get(id);
-        if let Err(error) = self.may_call(invocation, footprint, denials, id, call) {
+        let rules = Rules::new(&self.env, &self.gates, invocation);
+        if let Err(error) =
+            rules.check_call(&mut self.metrics, self.scripts.may_debug, footprint, denials, id, &call.args)
+        {
             self.metrics.stats.record_rejected(id.index());
             return Ok(fail_call(&mut self.metrics, call, &error));
         }
@@ -129,7 +129,8 @@ impl Shard {
             None
         };
         if let Some(slots) = &mut footprint.slots
-            && let Err(error) = self.check_script_call(slots, (id, call.args, footprint.database))
+            && let Err(error) =
+                self.cluster.check_script_call(&self.env, &mut self.data, slots, (id, call.args, footprint.database))
         {
             self.metrics.stats.record_rejected(id.index());
             return Ok(fail_call(&mut self.metrics, call, &error));
@@ -137,7 +138,7 @@ impl Shard {
         // A write without a key fails, and must not make the script count as having written.
         footprint.wrote |= writes && footprint.holds_anything();
         if self.gates.monitors && monitor::is_shown(command.flags) {
-            let line = self.monitor_line(footprint.database, Source::Script, id, &call.args);
+            let line = monitor_line(&self.env, footprint.database, Source::Script, id, &call.args);
             footprint.defer(Effect::MonitorLine(line));
         }
         match command.handler {
@@ -146,8 +147,11 @@ impl Shard {
                 let data = Call { hash, ..data_call(&self.env, invocation, footprint, id, handler, call) };
                 Ok(self.run_data_call(io, invocation, footprint, &data, call))
             }
-            Handler::Server(Server::Publish) => Ok(self.publish_later(footprint, id, Kind::Channel, call)),
-            Handler::Server(Server::Spublish) => Ok(self.publish_later(footprint, id, Kind::ShardChannel, call)),
+            Handler::Server(server @ (Server::Publish | Server::Spublish)) => {
+                let kind = if matches!(server, Server::Publish) { Kind::Channel } else { Kind::ShardChannel };
+                publish_later(self.gates, &mut self.data, &mut self.pubsub, footprint, kind, call);
+                Ok(count_call(&mut self.metrics, id))
+            }
             Handler::Server(Server::Time) => {
                 server::write_time(
                     &mut Writer::new(call.reply, call.proto),
@@ -158,61 +162,6 @@ impl Shard {
             Handler::Server(server) => Ok(self.run_session_call(io, footprint, id, server, call)),
             Handler::Container => Ok(fail_call(&mut self.metrics, call, &ARITY)),
         }
-    }
-
-    /// Checks that a script may call a command, in the same order as Redis. The node's state never stops a script that
-    /// has already written.
-    fn may_call(
-        &mut self,
-        invocation: &Invocation,
-        footprint: &Footprint,
-        denials: &mut Vec<Denial>,
-        id: CommandId,
-        call: &ScriptCall<'_>,
-    ) -> Outcome {
-        let command = self.env.commands.get(id);
-        if !command.accepts_arg_count(call.args.len()) {
-            return Err(ARITY);
-        }
-        let is_exempt = self.scripts.may_debug
-            && command.name == "debug"
-            && (call.args.is(1, "protocol") || call.args.is(1, "sleep"));
-        if command.flags.has(Flags::NOSCRIPT) && !is_exempt {
-            return Err(NOT_ALLOWED);
-        }
-        if invocation.origin.from_primary {
-            return Ok(());
-        }
-        if self.gates.guarded && self.env.refuses_stale_data() && !command.flags.has(Flags::STALE) {
-            return Err(STALE);
-        }
-        if let Some(user) = &invocation.user {
-            let request = self.env.acl_request(id, &call.args, footprint.database);
-            if let Err(denial) = user.check(&request) {
-                let error = denial.error("ERR ACL failure in script: ");
-                self.metrics.count_denial(denial.reason);
-                denials.extend((denials.len() < MAX_LOGGED_PER_SCRIPT).then_some(denial));
-                return Err(error);
-            }
-            user.check_sort(&request)?;
-        }
-        let traits = CombinedFlags::of_flags(command.flags);
-        if traits.may_propagate() && !invocation.traits.may_propagate() {
-            return Err(READ_ONLY);
-        }
-        if traits.may_propagate() && footprint.log.bytes() as u64 > self.env.config.script_max_memory {
-            return Err(WRITES_TOO_LARGE);
-        }
-        if !footprint.wrote && self.gates.guarded {
-            self.env.check_node_state(traits, self.data.in_script)?;
-            if command.flags.has(Flags::WRITE) && !footprint.is_busy {
-                self.env.shared.long_scripts.check_writes(self.env.role)?;
-            }
-        }
-        if !footprint.wrote && footprint.is_out_of_memory && command.flags.has(Flags::DENYOOM) {
-            return Err(Error::OutOfMemory);
-        }
-        Ok(())
     }
 
     fn run_data_call(
@@ -251,27 +200,6 @@ impl Shard {
         response.nanoseconds
     }
 
-    /// Runs PUBLISH or SPUBLISH, deferring the message until the script has ended.
-    fn publish_later(
-        &mut self,
-        footprint: &mut Footprint,
-        id: CommandId,
-        kind: Kind,
-        call: &mut ScriptCall<'_>,
-    ) -> u64 {
-        let (database, channel) = (footprint.database, call.args.get(1));
-        if !self.gates.cluster {
-            footprint.enter_log(&mut self.data, call.replicates);
-            self.log_command(database, &call.args);
-            footprint.leave_log(&mut self.data);
-        }
-        let receivers = self.pubsub.receivers(kind, channel);
-        footprint.has_receivers |= receivers > 0;
-        Writer::new(call.reply, call.proto).int(receivers);
-        footprint.defer(Effect::Publish { kind, channel: channel.to_vec(), payload: call.args.get(2).to_vec() });
-        count_call(&mut self.metrics, id)
-    }
-
     /// Runs a command that needs only a session, such as PING or SELECT.
     fn run_session_call(
         &mut self,
@@ -291,6 +219,27 @@ impl Shard {
         self.scripts.client = Some(client);
         if overflowed { fail_call(&mut self.metrics, call, &REPLY_TOO_LARGE) } else { self.metrics.lap() }
     }
+}
+
+/// Runs PUBLISH or SPUBLISH, deferring the message until the script has ended.
+fn publish_later(
+    gates: Gates,
+    data: &mut Data,
+    pubsub: &mut PubSub,
+    footprint: &mut Footprint,
+    kind: Kind,
+    call: &mut ScriptCall<'_>,
+) {
+    let (database, channel) = (footprint.database, call.args.get(1));
+    if !gates.cluster {
+        footprint.enter_log(data, call.replicates);
+        data.log_command(gates, database, &call.args);
+        footprint.leave_log(data);
+    }
+    let receivers = pubsub.receivers(kind, channel);
+    footprint.has_receivers |= receivers > 0;
+    Writer::new(call.reply, call.proto).int(receivers);
+    footprint.defer(Effect::Publish { kind, channel: channel.to_vec(), payload: call.args.get(2).to_vec() });
 }
 
 /// Runs `redis.acl_check_cmd`.

@@ -14,6 +14,7 @@ use crate::runtime::ExecutorId;
 use crate::script::{Program, Source};
 use crate::session::batch::{Batch, Origin};
 use crate::shard::Env;
+use crate::shard::cluster::{ClusterPart, ScriptSlots};
 use crate::shard::data::Data;
 use crate::shard::limits::MAX_PENDING_SCRIPTS;
 
@@ -51,6 +52,15 @@ impl Invocation {
             user: self.user.clone(),
             in_block: self.in_block,
         }
+    }
+
+    /// Returns the initial state of the script's slot checks in cluster mode. A script from the primary has none.
+    pub fn slots(&self, cluster: &ClusterPart, args: &Args<'_>) -> Option<ScriptSlots> {
+        (!self.origin.from_primary).then(|| {
+            let mut slots = cluster.script_slots(declared_keys(args, self.keys).next(), self.origin.routing);
+            slots.may_cross = self.program.flags().is_none_or(|flags| flags.allow_cross_slot_keys);
+            slots
+        })
     }
 
     /// Takes the log of the enclosing MULTI block, which the script continues.

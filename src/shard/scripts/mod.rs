@@ -7,6 +7,16 @@
 //! holding one. If a key is already locked, the script's writes are undone and it restarts under the whole-node lock.
 //! If it had to queue for that lock, it first tries once more without it.
 //!
+//! | module | job |
+//! |---|---|
+//! | `invocation` | parses EVAL and FCALL |
+//! | `rules` | whether a script may start, and which commands it may call |
+//! | `calls` | runs `redis.call` |
+//! | `footprint` | an attempt's keys, locks and effects: claim, commit and rollback |
+//! | `suspended`, `pending` | resumes waiting scripts, and tracks their status |
+//! | `long` | how the node behaves while a long script runs |
+//! | `admin` | SCRIPT and FUNCTION |
+//!
 //! Invariants
 //! - Scripts are strictly serialisable with all other commands, and keep their order in a pipeline.
 //! - A rolled-back attempt is invisible: no write, message, keyspace event or MONITOR line escapes.
@@ -19,6 +29,7 @@ mod footprint;
 mod invocation;
 mod long;
 mod pending;
+mod rules;
 mod suspended;
 
 use std::sync::Arc;
@@ -30,7 +41,9 @@ pub use suspended::Job;
 
 use super::mesh::backpressure;
 use super::mesh::batches::Batches;
-use super::{Message, Notice, Shard, ShardIo};
+use super::pipeline::metrics::Metrics;
+use super::replication::Replication;
+use super::{Env, Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags};
@@ -43,9 +56,7 @@ use crate::session::batch::{Batch, Origin, Response};
 use crate::session::client::{Client, PauseReason};
 use footprint::Footprint;
 use invocation::{Caller, Invocation, shard_of_script};
-
-const NO_CLUSTER: Error = Error::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
-const NOT_READ_ONLY: Error = Error::text("ERR Can not execute a script with write flag using *_ro command.");
+use rules::Rules;
 
 pub struct Scripts {
     engine: Engine,
@@ -95,6 +106,19 @@ impl Scripts {
 
     pub fn is_idle(&self) -> bool {
         self.pending.len() == 0
+    }
+
+    /// Starts the interpreter.
+    fn start(
+        &mut self,
+        invocation: &Invocation,
+        args: &Args<'_>,
+        max_reply_bytes: usize,
+    ) -> Result<Run, (Error, CallResult)> {
+        let Invocation { program, keys, origin, .. } = invocation;
+        self.engine
+            .start(program, args, *keys, origin.proto, max_reply_bytes)
+            .map_err(|error| (error, CallResult::Failed))
     }
 
     /// Returns whether a script of this shard has been running for `duration`.
@@ -154,6 +178,45 @@ enum Ending {
 }
 
 impl Ending {
+    /// Writes the script's reply.
+    fn write_reply(
+        self,
+        env: &Env,
+        replication: &mut Replication,
+        metrics: &mut Metrics,
+        started: u64,
+        out: &mut Out,
+    ) -> Response {
+        let before = out.len();
+        let (result, reply_needs_fsync) = match self {
+            Ending::Ran { mut run, reply_needs_fsync, .. } => {
+                let is_counted = run.failed_in_call();
+                let reply = run.reply();
+                replication.check_replayed_script(env, reply);
+                let error = reply.buf.strip_prefix(b"-");
+                if let Some(error) = error.filter(|_| !is_counted) {
+                    metrics.stats.record_error(error.trim_ascii_end());
+                }
+                out.append(reply);
+                (if error.is_some() { CallResult::Failed } else { CallResult::Ok }, reply_needs_fsync)
+            }
+            Ending::NotRun(error, result) => {
+                metrics.stats.record_error(error.message());
+                Writer::new(out, Default::default()).error(error.message());
+                (result, false)
+            }
+        };
+        let nanoseconds = metrics.lap_since(started);
+        Response {
+            end: out.end(),
+            reply_bytes: u32::try_from(out.len() - before).unwrap_or(u32::MAX),
+            nanoseconds,
+            result,
+            reply_needs_fsync,
+            ..Response::default()
+        }
+    }
+
     /// Takes the script's ACL denials, if any.
     fn take_denials(&mut self) -> Option<Vec<Denial>> {
         match self {
@@ -190,7 +253,7 @@ impl Shard {
                 Progress::Ended(ending) => ending,
                 progress => {
                     let batch = await_script(&mut self.batches, client, self.env.id, id, args);
-                    self.flush_deferred_pushes(client);
+                    self.pubsub.flush_deferred(&mut self.clients, client);
                     let job = self.scripts.adopt(&self.env, invocation, batch, started);
                     return self.continue_script(io, job, progress);
                 }
@@ -201,10 +264,11 @@ impl Shard {
             self.access.log_script_denials(&self.env.config, denials, &self.client_line(Some(io), client));
         }
         self.clients.ensure_output_buffer(client);
-        let response = self.write_script_reply(ending, started, &mut client.output.ready);
+        let response =
+            ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut client.output.ready);
         client.output.reply_needs_fsync |= response.reply_needs_fsync;
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
-        self.flush_deferred_pushes(client);
+        self.pubsub.flush_deferred(&mut self.clients, client);
         backpressure::apply(&self.env, &mut self.clients, io, client);
     }
 
@@ -249,53 +313,31 @@ impl Shard {
         scope: Scope,
         transaction: Option<usize>,
     ) -> Progress {
-        let is_out_of_memory =
-            self.gates.memory_limit && self.make_room_for(Flags::DENYOOM).is_err() && !invocation.origin.from_primary;
+        let is_out_of_memory = self.gates.memory_limit
+            && self.evictor().make_room_for(Flags::DENYOOM).is_err()
+            && !invocation.origin.from_primary;
         if !self.data.keyspace.changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        let Some(mut footprint) = self.begin_footprint(invocation, args, scope, transaction) else {
+        let mut footprint = self.scripts.new_footprint(&self.env, &mut self.data, invocation, scope, transaction);
+        if self.gates.cluster {
+            footprint.slots = invocation.slots(&self.cluster, args);
+        }
+        if scope == Scope::DeclaredKeys && !self.key_claims().claim_declared(invocation, &mut footprint, args) {
+            self.scripts.recycle(footprint);
             return Progress::Waits(Scope::DeclaredKeys);
-        };
+        }
         let flags = invocation.program.flags();
         footprint.is_out_of_memory = is_out_of_memory && !flags.is_some_and(|flags| flags.allow_oom);
-        match self.start_run(invocation, args, is_out_of_memory) {
+        let rules = Rules::new(&self.env, &self.gates, invocation);
+        let allowed = rules.check_start(&self.cluster, &mut self.data, args, is_out_of_memory);
+        match allowed.and_then(|()| self.scripts.start(invocation, args, self.dispatch.max_reply_bytes)) {
             Ok(run) => self.advance(io, invocation, Attempt { run, footprint, is_calling: false, denials: Vec::new() }),
             Err((error, result)) => {
                 self.commit(io, invocation, footprint);
                 Progress::Ended(Ending::NotRun(error, result))
             }
         }
-    }
-
-    /// Starts the interpreter, if the node's state allows the script now.
-    fn start_run(
-        &mut self,
-        invocation: &Invocation,
-        args: &Args<'_>,
-        is_out_of_memory: bool,
-    ) -> Result<Run, (Error, CallResult)> {
-        let Invocation { program, keys, origin, traits, .. } = invocation;
-        if self.gates.cluster && !origin.from_primary {
-            if !invocation.in_block {
-                self.check_script(invocation.id, args, *origin, *traits)
-                    .map_err(|error| (error, CallResult::Rejected))?;
-            }
-            if program.flags().is_some_and(|flags| flags.no_cluster) {
-                return Err((NO_CLUSTER, CallResult::Failed));
-            }
-        }
-        if self.gates.guarded {
-            self.env.check_node_state(*traits, self.data.in_script).map_err(|error| (error, CallResult::Rejected))?;
-        }
-        if is_out_of_memory && traits.flags().has(Flags::DENYOOM) && !invocation.in_block {
-            return Err((Error::OutOfMemory, CallResult::Rejected));
-        }
-        if traits.flags().has(Flags::READONLY | Flags::WRITE) {
-            return Err((NOT_READ_ONLY, CallResult::Failed));
-        }
-        let started = self.scripts.engine.start(program, args, *keys, origin.proto, self.dispatch.max_reply_bytes);
-        started.map_err(|error| (error, CallResult::Failed))
     }
 
     /// Runs an attempt until it ends or needs something.
@@ -335,41 +377,10 @@ impl Shard {
         if let Some(denials) = ending.take_denials() {
             self.notify(io, shard, Notice::ScriptDenials(batch.requests[0].origin.socket, denials));
         }
-        let response = self.write_script_reply(ending, started, &mut batch.replies);
+        let response =
+            ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut batch.replies);
         batch.responses.push(response);
         self.answer_batch(io, shard, batch);
-    }
-
-    /// Writes a script's reply.
-    fn write_script_reply(&mut self, ending: Ending, started: u64, out: &mut Out) -> Response {
-        let before = out.len();
-        let (result, reply_needs_fsync) = match ending {
-            Ending::Ran { mut run, reply_needs_fsync, .. } => {
-                let is_counted = run.failed_in_call();
-                let reply = run.reply();
-                self.check_replayed_script(reply);
-                let error = reply.buf.strip_prefix(b"-");
-                if let Some(error) = error.filter(|_| !is_counted) {
-                    self.metrics.stats.record_error(error.trim_ascii_end());
-                }
-                out.append(reply);
-                (if error.is_some() { CallResult::Failed } else { CallResult::Ok }, reply_needs_fsync)
-            }
-            Ending::NotRun(error, result) => {
-                self.metrics.stats.record_error(error.message());
-                Writer::new(out, Default::default()).error(error.message());
-                (result, false)
-            }
-        };
-        let nanoseconds = self.metrics.lap_since(started);
-        Response {
-            end: out.end(),
-            reply_bytes: u32::try_from(out.len() - before).unwrap_or(u32::MAX),
-            nanoseconds,
-            result,
-            reply_needs_fsync,
-            ..Response::default()
-        }
     }
 }
 

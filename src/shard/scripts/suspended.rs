@@ -176,7 +176,7 @@ impl Shard {
             attempt.is_calling = false;
         }
         let footprint = &attempt.footprint;
-        let loss = footprint.slots.as_ref().and_then(|slots| self.check_script_writes(slots).err());
+        let loss = footprint.slots.as_ref().and_then(|slots| self.cluster.check_script_writes(&self.env, slots).err());
         if loss.is_some() && footprint.can_roll_back() {
             return self.restart(io, attempt);
         }

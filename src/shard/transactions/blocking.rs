@@ -10,6 +10,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::Transactions;
 use crate::commands::blocking::{Block, Blocking, TimeoutReply};
 use crate::commands::clients::UnblockReason;
 use crate::commands::lookup::CommandId;
@@ -23,6 +24,7 @@ use crate::session::table::ClientTable;
 use crate::shard::control::{Acknowledged, Control};
 use crate::shard::pipeline::admission::redirect::redirect_error;
 use crate::shard::pipeline::call::Call;
+use crate::shard::push::pubsub::PubSub;
 use crate::shard::{Env, Notice, Shard, ShardIo, send_to_control};
 use crate::transaction::coordinator::ShardSet;
 use crate::transaction::waiters::{KeyId, Turn, WaitCondition, Waiter};
@@ -67,6 +69,20 @@ pub fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, nu
     match blocked.filter(|blocked| blocked.waiter == waiter) {
         Some(blocked) => blocked.ack_wait_id = Some(number),
         None => send_to_control(io, Control::WaitOver(number)),
+    }
+}
+
+impl Transactions {
+    /// On the owner: queues a blocked command for its keys. The caller updates the gates.
+    pub fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
+        for WaitRequest { turn, name, key, want } in requests {
+            self.waiters.wait(name, &key, turn, want);
+        }
+    }
+
+    /// On the owner: removes a command from the queues of all its keys. The caller updates the gates.
+    pub fn remove_waiter(&mut self, waiter: Waiter) {
+        self.waiters.leave(waiter);
     }
 }
 
@@ -121,13 +137,6 @@ impl Shard {
         self.clients.schedule(client.socket);
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         waiter
-    }
-
-    pub(in crate::shard) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
-        requests
-            .into_iter()
-            .for_each(|request| self.transactions.waiters.wait(request.name, &request.key, request.turn, request.want));
-        self.set_gates();
     }
 
     /// Blocks a client in WAIT until the control executor answers.
@@ -185,11 +194,6 @@ impl Shard {
         Some(blocked)
     }
 
-    pub(in crate::shard) fn remove_waiter(&mut self, waiter: Waiter) {
-        self.transactions.waiters.leave(waiter);
-        self.set_gates();
-    }
-
     // Serving
 
     /// Reruns a local client's blocked command for a key that is ready and available here, if it is still blocked.
@@ -216,7 +220,7 @@ impl Shard {
             client.blocked = Some(blocked);
             self.end_waiting(io, client);
             self.reject(io, client, id, &error);
-            self.drop_reply_if_muted(client, start);
+            drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
             return self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
         }
         self.metrics.begin_command();
@@ -232,16 +236,8 @@ impl Shard {
         if let Some(blocked) = self.end_waiting(io, client) {
             self.metrics.record_run(&self.env, &mut self.clients, client, id, &blocked.args.args(), &response);
         }
-        self.drop_reply_if_muted(client, start);
+        drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
         self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
-    }
-
-    /// Drops the reply that was just written, if the client does not want it.
-    fn drop_reply_if_muted(&mut self, client: &mut Client, start: ReplyStart) {
-        if std::mem::take(&mut client.output.muted) {
-            client.drop_reply(start);
-            self.flush_deferred_pushes(client);
-        }
     }
 
     // Timeouts and cancellation
@@ -259,7 +255,7 @@ impl Shard {
                 Ok(())
             }
         });
-        self.drop_reply_if_muted(client, start);
+        drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
         let result = if failed { CallResult::Failed } else { CallResult::Ok };
         self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
         if self.metrics.observes(blocked.nanoseconds) {
@@ -304,7 +300,7 @@ impl Shard {
     pub(in crate::shard) fn redirect_blocked(&mut self, io: &mut ShardIo) {
         for socket in self.transactions.blocked.sockets() {
             self.with_connection(socket, |shard, connection| {
-                if let Err(error) = shard.check_blocked(&connection.client) {
+                if let Err(error) = shard.cluster.check_blocked(&shard.env, &connection.client) {
                     shard.abort_wait(io, &mut connection.client, Some(error));
                 }
             });
@@ -331,6 +327,14 @@ impl Shard {
         }
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         io.tick_again();
+    }
+}
+
+/// Drops the reply that was just written, if the client does not want it.
+fn drop_reply_if_muted(clients: &mut ClientTable, pubsub: &mut PubSub, client: &mut Client, start: ReplyStart) {
+    if std::mem::take(&mut client.output.muted) {
+        client.drop_reply(start);
+        pubsub.flush_deferred(clients, client);
     }
 }
 

@@ -97,7 +97,7 @@ impl Shard {
             self.metrics.stats.counters.transactions_refused += 1;
         }
         if checkout.needs_fsync {
-            self.note_written_elsewhere();
+            self.data.unsaved_mut().note_written_elsewhere(&self.env, self.gates);
         }
         let actions = self.transactions.in_progress.on_answer(from, checkout);
         self.execute_actions(io, number, actions);
@@ -173,7 +173,7 @@ impl Shard {
             // happen there, in the block's log.
             self.data.keyspace.set_expiry_mode(ExpiryMode::Hidden);
             self.hand_out(io, from, None, checkout);
-            self.reset_expiry_mode();
+            self.data.reset_expiry_mode(&self.env, &self.pauses);
         } else if checkout.waits {
             self.transactions.locks.queue_check_out(&mut self.gates, &mut self.metrics.stats.counters, from, checkout);
         } else if let Some(ticket) = self.transactions.locks.try_acquire(&checkout.claims) {
@@ -189,7 +189,7 @@ impl Shard {
         checkout.ticket = ticket;
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.env.id {
-            checkout.needs_fsync = self.gates.unsaved && self.lends_unsaved(&checkout.claims);
+            checkout.needs_fsync = self.gates.unsaved && self.data.unsaved_mut().affects(&self.env, &checkout.claims);
             self.lend(io, &mut checkout);
         }
         self.answer_check_out(io, from, checkout);
@@ -213,7 +213,7 @@ impl Shard {
 
     pub(in crate::shard) fn on_check_in(&mut self, io: &mut ShardIo, mut checkout: Box<CheckOut>) {
         checkout.put_back(&mut self.data.keyspace);
-        self.note_returned(&checkout.claims);
+        self.data.unsaved_mut().note_returned(&self.env, self.gates, &checkout.claims);
         if !checkout.changes.is_empty() {
             self.process_returned_changes(io, &checkout);
         }
@@ -291,7 +291,7 @@ impl Shard {
                 self.rounds().release_lock(ticket);
             }
             Waiter::Round(name) => self.rounds().on_lock_granted(name, ticket),
-            Waiter::SlotRemoval => self.on_removal_lock(io, ticket),
+            Waiter::SlotRemoval => self.cluster.removal.on_lock(io, ticket),
         }
     }
 

@@ -1,6 +1,19 @@
 //! Atomicity on one shard: cross-shard commands, MULTI, WATCH and blocking commands. The tables and state machines that
 //! they drive are in [`crate::transaction`].
 //!
+//! | module | job |
+//! |---|---|
+//! | `locks` | the locks on this shard's keys, and their waiters |
+//! | `in_progress` | the state of the transactions that this shard coordinates |
+//! | `cross_shard` | checks keys out and in, and runs the work that holds its locks |
+//! | `whole_node` | the queue for the whole-node lock |
+//! | `multi`, `placement` | MULTI and EXEC, and where a block runs |
+//! | `watch` | WATCH and SWAPDB |
+//! | `blocking`, `blocked_clients` | blocking commands and their timeouts, on the client's shard |
+//! | `rounds`, `ready_keys` | reserves a ready key on its owner, and offers it to its waiters |
+//! | `postponed` | work that waits for a client pause to end |
+//! | `busy` | BUSY errors for work that waits for a long script |
+//!
 //! Invariants
 //! - Commands and blocks are strictly serialisable, wherever their keys are.
 //! - Only this folder changes the holders of and waiters for a key.
@@ -9,6 +22,7 @@ mod blocked_clients;
 pub mod blocking;
 pub mod busy;
 mod cross_shard;
+mod forwarders;
 mod in_progress;
 mod locks;
 pub mod multi;
@@ -52,6 +66,7 @@ pub struct Transactions {
 }
 
 impl Transactions {
+    /// Returns the lock table, for queries.
     #[inline]
     pub fn locks(&self) -> &LockTable<Waiter> {
         self.locks.table()

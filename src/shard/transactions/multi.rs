@@ -18,17 +18,21 @@ use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Handler, Outcome, Server};
 use crate::journal::log::LogBlock;
 use crate::observe::monitor;
-use crate::observe::stats::{CallResult, ShardStats};
+use crate::observe::stats::{CallResult, Counters, ShardStats};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::multi::{Multi, Needs, Running, Tentative};
+use crate::shard::cluster::ClusterPart;
+use crate::shard::data::Data;
 use crate::shard::limits::TENTATIVE_REPLY_BYTES;
 use crate::shard::mesh::batches::Batches;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::admission::node_state::traits_of;
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::push::pubsub::push_message;
+use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
 use crate::transaction::watch::Watched;
@@ -46,6 +50,14 @@ fn begin_block(batches: &mut Batches, client: &mut Client) {
     let traits = CombinedFlags::default();
     client.block.queued = Some(Box::new(Multi { batch, database, failed, traits, needs: Needs::Keys }));
     client.session.modes.in_multi = true;
+}
+
+/// Ends MULTI without running anything.
+pub fn forget_block(batches: &mut Batches, client: &mut Client) -> Option<()> {
+    client.session.modes.in_multi = false;
+    let multi = client.block.queued.take()?;
+    batches.recycle(multi.batch);
+    Some(())
 }
 
 impl Shard {
@@ -69,7 +81,7 @@ impl Shard {
                 match server {
                     Server::Multi => begin_block(&mut shard.batches, client),
                     Server::Discard => {
-                        shard.forget_block(client).ok_or(DISCARD_WITHOUT)?;
+                        forget_block(&mut shard.batches, client).ok_or(DISCARD_WITHOUT)?;
                         shard.unwatch(io, client);
                     }
                     _ => shard.unwatch(io, client),
@@ -91,7 +103,7 @@ impl Shard {
     ) -> Outcome {
         let traits = self.scripts.traits(command, args);
         if self.gates.memory_limit {
-            self.make_room_for(traits.flags())?;
+            self.evictor().make_room_for(traits.flags())?;
         }
         let origin = Origin { touches: client.touches(&self.env.commands, id), ..client.origin() };
         let Some(multi) = &mut client.block.queued else { return Err(EXEC_WITHOUT) };
@@ -106,14 +118,6 @@ impl Shard {
         Ok(())
     }
 
-    /// Ends MULTI without running anything.
-    pub(in crate::shard) fn forget_block(&mut self, client: &mut Client) -> Option<()> {
-        client.session.modes.in_multi = false;
-        let multi = client.block.queued.take()?;
-        self.batches.recycle(multi.batch);
-        Some(())
-    }
-
     /// Runs EXEC. The block writes the reply, and the caller writes any error.
     pub(super) fn exec(&mut self, io: &mut ShardIo, client: &mut Client) -> Outcome {
         client.session.modes.in_multi = false;
@@ -123,7 +127,7 @@ impl Shard {
         let refused = if failed {
             Err(ABORTED)
         } else if self.gates.memory_limit {
-            self.make_room_for(traits.flags()).map_err(|error| aborted_by(&error))
+            self.evictor().make_room_for(traits.flags()).map_err(|error| aborted_by(&error))
         } else {
             Ok(())
         };
@@ -165,7 +169,7 @@ impl Shard {
             return self.start_block_transaction(io, client, watched, needs);
         };
         if only != self.env.id {
-            return self.send_block(io, client, only, watched);
+            return send_block(&mut self.batches, &mut self.metrics.stats.counters, io, client, only, watched);
         }
         if self.gates.locks
             && !is_block_free(&self.env, self.data.keyspace.hasher(), &self.transactions.locks, client, &watched)
@@ -199,20 +203,6 @@ impl Shard {
         };
     }
 
-    /// Sends a block to the shard that has all its keys.
-    fn send_block(&mut self, io: &mut ShardIo, client: &mut Client, shard: usize, watched: Vec<Watched>) {
-        let Some(mut running) = client.block.running.take() else { return };
-        if client.tracking.is_some() {
-            // The invalidation of a key that the block reads follows the reply to EXEC.
-            let sequence = client.output.replies.next_sequence();
-            running.batch.requests.iter_mut().for_each(|request| request.origin.sequence = sequence);
-        }
-        running.batch.block = Some(Box::new(Block { watched, verdict: Verdict::Runs }));
-        client.paused_by.add(PauseReason::TRANSACTION);
-        self.batches.post(&mut self.metrics.stats.counters, io, shard);
-        io.post(shard, Message::Requests(running.batch));
-    }
-
     /// Runs the client's block. All its keys are here and unlocked, or held by `transaction`.
     pub(super) fn start_block(
         &mut self,
@@ -223,7 +213,7 @@ impl Shard {
     ) {
         let Some(running) = &mut client.block.running else { return };
         running.transaction = transaction;
-        if self.gates.cluster && running.fetches && self.is_in_open_slot(&running.batch) {
+        if self.gates.cluster && running.fetches && self.cluster.is_in_open_slot(&self.env, &running.batch) {
             if broken {
                 return self.run_block(io, client, &Verdict::WatchFailed);
             }
@@ -236,7 +226,15 @@ impl Shard {
                 return;
             }
         }
-        let verdict = self.decide_verdict(&running.batch, running.traits, broken);
+        let verdict = decide_verdict(
+            &self.env,
+            self.gates,
+            &self.cluster,
+            &mut self.data,
+            &running.batch,
+            running.traits,
+            broken,
+        );
         self.run_block(io, client, &verdict);
     }
 
@@ -256,37 +254,10 @@ impl Shard {
         if self.gates.cluster
             && let Some(running) = client.block.running.as_mut().filter(|running| running.traits.may_propagate())
         {
-            running.tentative = self.writable_slot(&running.batch).map(|slot| Tentative { slot, start: Some(start) });
-        }
-    }
-
-    /// Withdraws the reply of a block whose slot was lost. Its writes are removed with the slot's keys, so they must
-    /// not be acknowledged.
-    fn revoke_if_lost(&mut self, client: &mut Client, Tentative { slot, start }: Tentative) {
-        let Err(error) = self.check_slot_kept(slot, client.routing) else { return };
-        let Some(start) = start else {
-            // The client never gets the end of the reply.
-            client.disconnected = true;
-            return;
-        };
-        client.drop_reply(start);
-        begin_reply(&mut self.metrics.stats, client, &Verdict::Refused(error), 0);
-        mute(client, start);
-    }
-
-    /// Decides whether a block runs, now that its keys are available. The node's state may have changed since EXEC was
-    /// checked.
-    fn decide_verdict(&mut self, batch: &Batch, traits: CombinedFlags, broken: bool) -> Verdict {
-        if self.gates.cluster
-            && let Err(redirection) = self.check_block_slot(batch, traits)
-        {
-            return Verdict::Refused(redirection);
-        }
-        let refused = if self.gates.guarded { self.env.check_node_state(traits, self.data.in_script) } else { Ok(()) };
-        match refused {
-            Err(error) => Verdict::Refused(aborted_by(&error)),
-            Ok(()) if broken => Verdict::WatchFailed,
-            Ok(()) => Verdict::Runs,
+            running.tentative = self
+                .cluster
+                .writable_slot(&self.env, &running.batch)
+                .map(|slot| Tentative { slot, start: Some(start) });
         }
     }
 
@@ -316,7 +287,15 @@ impl Shard {
         if let Some(running) = &mut client.block.running
             && std::mem::take(&mut running.is_probing)
         {
-            let verdict = self.decide_verdict(&running.batch, running.traits, false);
+            let verdict = decide_verdict(
+                &self.env,
+                self.gates,
+                &self.cluster,
+                &mut self.data,
+                &running.batch,
+                running.traits,
+                false,
+            );
             self.end_transaction(io, step);
             return self.run_block(io, client, &verdict);
         }
@@ -386,7 +365,7 @@ impl Shard {
         let Running { batch, transaction, started, deferred_pushes: later, log, tentative, .. } = running;
         client.session.modes.in_block = false;
         if let Some(tentative) = tentative {
-            self.revoke_if_lost(client, tentative);
+            revoke_if_lost(&self.env, &self.cluster, &mut self.metrics.stats, client, tentative);
         }
         self.data.log.enter_block(log);
         self.batches.recycle(batch);
@@ -396,9 +375,9 @@ impl Shard {
         let watched = std::mem::take(&mut client.block.unwatch_after);
         self.forget_watched(io, watched);
         if !later.is_empty() {
-            self.push_message(client, &later);
+            push_message(&self.env, &mut self.clients, client, &later);
         }
-        self.flush_deferred_pushes(client);
+        self.pubsub.flush_deferred(&mut self.clients, client);
         let nanoseconds = self.metrics.nanoseconds_since(started);
         self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
         self.clients.mark_for_flush(client);
@@ -419,7 +398,8 @@ impl Shard {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
-        block.verdict = self.decide_verdict(batch, traits_of(&self.env, &batch.requests), broken);
+        let traits = traits_of(&self.env, &batch.requests);
+        block.verdict = decide_verdict(&self.env, self.gates, &self.cluster, &mut self.data, batch, traits, broken);
         let runs = matches!(block.verdict, Verdict::Runs);
         batch.block = Some(block);
         runs
@@ -482,6 +462,71 @@ impl Shard {
 pub fn aborted_by(error: &Error) -> Error {
     let text = error.message();
     Error::concat(&[b"EXECABORT Transaction discarded because of: ", text.strip_prefix(b"ERR ").unwrap_or(text)])
+}
+
+/// Sends a block to the shard that has all its keys.
+fn send_block(
+    batches: &mut Batches,
+    counters: &mut Counters,
+    io: &mut ShardIo,
+    client: &mut Client,
+    shard: usize,
+    watched: Vec<Watched>,
+) {
+    let Some(mut running) = client.block.running.take() else { return };
+    if client.tracking.is_some() {
+        // The invalidation of a key that the block reads follows the reply to EXEC.
+        let sequence = client.output.replies.next_sequence();
+        running.batch.requests.iter_mut().for_each(|request| request.origin.sequence = sequence);
+    }
+    running.batch.block = Some(Box::new(Block { watched, verdict: Verdict::Runs }));
+    client.paused_by.add(PauseReason::TRANSACTION);
+    batches.post(counters, io, shard);
+    io.post(shard, Message::Requests(running.batch));
+}
+
+/// Decides whether a block runs, now that its keys are available. The node's state may have changed since EXEC was
+/// checked.
+fn decide_verdict(
+    env: &Env,
+    gates: Gates,
+    cluster: &ClusterPart,
+    data: &mut Data,
+    batch: &Batch,
+    traits: CombinedFlags,
+    broken: bool,
+) -> Verdict {
+    if gates.cluster
+        && let Err(redirection) = cluster.check_block_slot(env, data, batch, traits)
+    {
+        return Verdict::Refused(redirection);
+    }
+    let refused = if gates.guarded { env.check_node_state(traits, data.in_script) } else { Ok(()) };
+    match refused {
+        Err(error) => Verdict::Refused(aborted_by(&error)),
+        Ok(()) if broken => Verdict::WatchFailed,
+        Ok(()) => Verdict::Runs,
+    }
+}
+
+/// Withdraws the reply of a block whose slot was lost. Its writes are removed with the slot's keys, so they must
+/// not be acknowledged.
+fn revoke_if_lost(
+    env: &Env,
+    cluster: &ClusterPart,
+    stats: &mut ShardStats,
+    client: &mut Client,
+    Tentative { slot, start }: Tentative,
+) {
+    let Err(error) = cluster.check_slot_kept(env, slot, client.routing) else { return };
+    let Some(start) = start else {
+        // The client never gets the end of the reply.
+        client.disconnected = true;
+        return;
+    };
+    client.drop_reply(start);
+    begin_reply(stats, client, &Verdict::Refused(error), 0);
+    mute(client, start);
 }
 
 /// Writes the header of EXEC's reply, or the whole reply if the block does not run.

@@ -27,7 +27,7 @@ impl Shard {
             }
         }
         let mut new = new.take();
-        if self.gates.cluster && self.is_open(slot_of(args.get(1))) {
+        if self.gates.cluster && self.cluster.is_open(slot_of(args.get(1))) {
             return self.start_call(client, id, args, move |call| watch_in_open_slot(call, id, new));
         }
         let slots = &self.env.slots;
@@ -190,7 +190,7 @@ pub async fn swap_db(call: Rc<Call>) -> Result<Out, Error> {
     }
     call.here(|shard, _| {
         shard.data.changes += 1;
-        shard.log_call(&call);
+        shard.data.log_call(shard.gates, &mut shard.clients, &call);
     });
     call.unlock(lock);
     call.ok()

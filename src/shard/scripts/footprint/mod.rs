@@ -11,7 +11,7 @@ mod claims;
 
 use hashbrown::HashMap;
 
-use super::invocation::{Invocation, declared_keys};
+use super::invocation::Invocation;
 use super::{Need, Scope, Scripts};
 use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash};
@@ -21,7 +21,7 @@ use crate::shard::cluster::ScriptSlots;
 use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_FETCHES, SCRIPT_KEYS, SCRIPT_UNTOLD_BYTES};
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Reader;
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::{Claims, Ticket};
@@ -112,14 +112,6 @@ pub(super) struct Fetch {
 pub(super) struct Fetched(Vec<Name>);
 
 impl Footprint {
-    /// Prepares a new or recycled footprint for an attempt.
-    fn begin(&mut self, invocation: &Invocation, now_ms: u64, scope: Scope, transaction: Option<usize>) {
-        (self.database, self.now_ms, self.transaction) = (invocation.origin.database.into(), now_ms, transaction);
-        (self.wrote, self.reply_needs_fsync, self.was_suspended) = (false, false, false);
-        (self.time_us, self.has_receivers, self.is_busy) = (None, false, false);
-        self.holds_whole_node = scope == Scope::WholeNode;
-    }
-
     /// Restores the before-images, and drops the log and the deferred effects.
     pub fn roll_back(&mut self, data: &mut Data) {
         assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
@@ -213,8 +205,27 @@ impl Footprint {
 }
 
 impl Scripts {
+    /// Returns the footprint for a new attempt, without any keys. `transaction` holds the locks of `scope`.
+    pub(super) fn new_footprint(
+        &mut self,
+        env: &Env,
+        data: &mut Data,
+        invocation: &Invocation,
+        scope: Scope,
+        transaction: Option<usize>,
+    ) -> Box<Footprint> {
+        let mut footprint = self.spare.take().unwrap_or_default();
+        let database = usize::from(invocation.origin.database);
+        (footprint.database, footprint.now_ms, footprint.transaction) = (database, env.now_ms, transaction);
+        (footprint.wrote, footprint.reply_needs_fsync, footprint.was_suspended) = (false, false, false);
+        (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
+        footprint.holds_whole_node = scope == Scope::WholeNode;
+        footprint.log = invocation.take_block_log(data);
+        footprint
+    }
+
     /// Keeps a footprint for the next script, unless it has grown large.
-    fn recycle(&mut self, mut footprint: Box<Footprint>) {
+    pub(super) fn recycle(&mut self, mut footprint: Box<Footprint>) {
         if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= KEPT_KEYS {
             footprint.keys.clear();
             footprint.databases.clear();
@@ -229,32 +240,6 @@ impl Shard {
     #[inline]
     pub(super) fn key_claims(&mut self) -> KeyClaims<'_> {
         KeyClaims { env: &self.env, gates: &self.gates, locks: self.transactions.locks(), data: &mut self.data }
-    }
-
-    /// Creates the footprint for a new attempt. Returns `None` if the script must wait for its declared keys.
-    pub(super) fn begin_footprint(
-        &mut self,
-        invocation: &Invocation,
-        args: &Args<'_>,
-        scope: Scope,
-        transaction: Option<usize>,
-    ) -> Option<Box<Footprint>> {
-        let mut footprint = self.scripts.spare.take().unwrap_or_default();
-        footprint.begin(invocation, self.env.now_ms, scope, transaction);
-        footprint.log = invocation.take_block_log(&mut self.data);
-        if self.gates.cluster {
-            footprint.slots = (!invocation.origin.from_primary).then(|| {
-                let mut slots =
-                    self.script_slots(declared_keys(args, invocation.keys).next(), invocation.origin.routing);
-                slots.may_cross = invocation.program.flags().is_none_or(|flags| flags.allow_cross_slot_keys);
-                slots
-            });
-        }
-        if scope == Scope::DeclaredKeys && !self.key_claims().claim_declared(invocation, &mut footprint, args) {
-            self.scripts.recycle(footprint);
-            return None;
-        }
-        Some(footprint)
     }
 
     /// Locks the keys that the script has touched, because other commands are about to run.
@@ -294,7 +279,7 @@ impl Shard {
         }
         // Its keys are marked with log batches that were closed without its writes.
         if footprint.was_suspended && footprint.wrote {
-            self.note_unsaved();
+            self.data.unsaved_mut().note_any_key(self.gates);
         }
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).discard_image(image);
@@ -313,7 +298,7 @@ impl Shard {
                     self.process_changes(io, &changes, Some((invocation.client_shard, invocation.origin.socket)));
                 }
                 Effect::BorrowedKeyChanges(mut changes) => {
-                    self.invalidate_borrowed_in(
+                    self.invalidator().invalidate_borrowed_in(
                         &mut changes,
                         Some((invocation.client_shard, invocation.origin.socket)),
                     );
@@ -326,12 +311,14 @@ impl Shard {
                     }
                 }
                 Effect::Publish { kind, channel, payload } => {
-                    self.publish_now(io, kind, &channel, &payload);
+                    self.publisher().publish_now(io, kind, &channel, &payload);
                     if footprint.slots.is_some() {
-                        self.publish_on_bus(io, kind, &channel, payload.into());
+                        self.cluster.publish_on_bus(io, kind, &channel, payload.into());
                     }
                 }
-                Effect::MonitorLine(line) => self.send_to_monitors(io, &line),
+                Effect::MonitorLine(line) => {
+                    self.monitors.send(&self.env, &mut self.clients, &mut self.pubsub, io, &line)
+                }
                 Effect::TrackedRead(call, args, reader) => self.remember_reads(io, &call, &args.args(), reader),
             }
         }
