@@ -6,7 +6,7 @@
 //! - Replicas and the append-only file get one DEL per key, which every Redis version understands.
 //! - The background removal is suspended while clients are paused, and holds no lock then.
 //! - A step waits for a long script outside the lock queues, like other requests for all keys
-//!   (`transactions/deferred.rs`).
+//!   (`transactions/whole_node.rs`).
 //! - If a slot accepts writes again before it is empty, the lock is kept until it is, so no later write is removed.
 //!
 //! Each shard logs which of its slots it is removing, so that a promoted replica can finish the removal

@@ -208,7 +208,7 @@ impl Shard {
         self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);
         self.data.note_importing(&self.env, &self.pauses);
-        self.scripts.tend();
+        self.scripts.maintain();
         self.migrate_pool.close_timed_out_links(io);
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         // The clients that the sweep flagged are handled in the next tick.

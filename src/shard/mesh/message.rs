@@ -220,8 +220,14 @@ impl Shard {
             }
             Notice::TransactionIsStuck(transaction, kind) => self.on_stuck(io, transaction, kind),
             Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),
-            Notice::Blocked(requests) => self.register_waiter(requests),
-            Notice::Unblocked(waiter) => self.remove_waiter(waiter),
+            Notice::Blocked(requests) => {
+                self.transactions.register_waiter(requests);
+                self.set_gates();
+            }
+            Notice::Unblocked(waiter) => {
+                self.transactions.remove_waiter(waiter);
+                self.set_gates();
+            }
             Notice::SecondKeyWanted(serving, checkout) => self.hand_out_second_key(io, from, serving, checkout),
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),
             Notice::StopsReading(socket) => self.batches.hold_commands_of((from, socket)),

@@ -10,7 +10,7 @@ use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::transactions::multi::aborted_by;
+use crate::shard::transactions::multi::{aborted_by, forget_block};
 use crate::shard::{Shard, ShardIo};
 
 impl Shard {
@@ -73,7 +73,7 @@ impl Shard {
         }
         // Not wrapped in EXECABORT like other refusals: the client has to recognise it.
         self.metrics.stats.record_rejected(id.index());
-        self.forget_block(client);
+        forget_block(&mut self.batches, client);
         self.unwatch(io, client);
         self.clients.reply_error(&mut self.metrics.stats, client, error);
         Step::Done
@@ -92,7 +92,7 @@ impl Shard {
             multi.fail();
         }
         if id == Some(self.dispatch.exec_id) {
-            self.forget_block(client);
+            forget_block(&mut self.batches, client);
             self.unwatch(io, client);
             let error = aborted_by(error);
             return self.clients.reply_error(&mut self.metrics.stats, client, &error);

@@ -41,6 +41,7 @@ pub use suspended::Job;
 
 use super::mesh::backpressure;
 use super::mesh::batches::Batches;
+use super::pipeline::admission::acl::client_line;
 use super::pipeline::metrics::Metrics;
 use super::replication::Replication;
 use super::{Env, Message, Notice, Shard, ShardIo};
@@ -261,7 +262,8 @@ impl Shard {
             Err(error) => Ending::NotRun(error, CallResult::Failed),
         };
         if let Some(denials) = ending.take_denials() {
-            self.access.log_script_denials(&self.env.config, denials, &self.client_line(Some(io), client));
+            let line = client_line(&self.env, &self.pubsub.registry, Some(io), client);
+            self.access.log_script_denials(&self.env.config, denials, &line);
         }
         self.clients.ensure_output_buffer(client);
         let response =
@@ -398,23 +400,4 @@ fn await_script(
     let mut batch = batches.take();
     batch.push(Origin { sequence, ..client.origin() }, id, args, None);
     batch
-}
-
-impl Scripts {
-    #[deprecated(note = "use `maintain`")]
-    pub fn tend(&mut self) {
-        self.maintain();
-    }
-}
-
-impl Shard {
-    #[deprecated(note = "use `scripts::is_script(&env, batch)`")]
-    pub(super) fn is_script(&self, batch: &Batch) -> bool {
-        is_script(&self.env, batch)
-    }
-
-    #[deprecated(note = "use `scripts.has_older_than`")]
-    pub(super) fn has_script_older_than(&self, duration: Duration) -> bool {
-        self.scripts.has_older_than(duration)
-    }
 }

@@ -12,6 +12,7 @@ use crate::commands::{Error, Outcome};
 use crate::config::Config;
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::session::client::Client;
+use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Shard, ShardIo};
 
 const WRONGPASS: Error = Error::text("WRONGPASS invalid username-password pair or user is disabled.");
@@ -129,7 +130,7 @@ impl Shard {
 
     pub(super) fn reset_client(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         self.stop_monitor(io, client);
-        self.forget_block(client);
+        forget_block(&mut self.batches, client);
         self.unwatch(io, client);
         self.stop_tracking(io, client);
         client.reset(&self.access.users);

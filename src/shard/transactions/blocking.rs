@@ -215,7 +215,7 @@ impl Shard {
         let call = Call { database, visiting: true, blocks: true, ..Call::of(client, id, handler, touches) };
         let start = client.reply_start();
         if client.session.needs_acl_check()
-            && let Err(error) = self.authorize(io, client, id, &blocked.args.args())
+            && let Err(error) = self.authorizer().authorize(io, client, id, &blocked.args.args())
         {
             client.blocked = Some(blocked);
             self.end_waiting(io, client);

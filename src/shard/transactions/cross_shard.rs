@@ -46,12 +46,8 @@ impl Shard {
                     self.send_check_out(io, number, shard, true);
                 }
                 Action::GiveBack(shard) => {
-                    let again = self
-                        .transactions
-                        .in_progress
-                        .part(number, shard)
-                        .as_deref()
-                        .map(|part| Box::new(part.for_retry()));
+                    let part = self.transactions.in_progress.part(number, shard);
+                    let again = part.as_deref().map(|part| Box::new(part.for_retry()));
                     self.send_check_in(io, number, shard);
                     *self.transactions.in_progress.part(number, shard) = again;
                 }
@@ -109,9 +105,9 @@ impl Shard {
         let author = self.transactions.in_progress.author(&self.env, number);
         self.invalidate_borrowed(author);
         let Some(changes) = self.data.take_borrowed_changes() else { return };
-        changes
-            .iter()
-            .for_each(|(change, key)| self.transactions.in_progress.note_for_owner(&self.env, number, change, key));
+        for (change, key) in changes.iter() {
+            self.transactions.in_progress.note_for_owner(&self.env, number, change, key);
+        }
     }
 
     /// Ends a transaction: returns all borrowed entries and releases the locks.
@@ -340,6 +336,7 @@ impl Shard {
         match self.transactions.locks.cancel(ticket) {
             Some(Waiter::CheckOut { from, checkout }) => self.answer_check_out(io, from, checkout),
             Some(_) => unreachable!("only check-outs are cancelled"),
+            // The lock was already granted, and the waiter is about to resume.
             None => {}
         }
         self.transactions.locks.update_gate(&mut self.gates);

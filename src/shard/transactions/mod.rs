@@ -22,7 +22,6 @@ mod blocked_clients;
 pub mod blocking;
 pub mod busy;
 mod cross_shard;
-mod forwarders;
 mod in_progress;
 mod locks;
 pub mod multi;

@@ -141,7 +141,6 @@ impl Shard {
             needs = needs.max(Needs::HomeShard);
         }
         let (started, fetches) = (clock::ticks(), needs == Needs::Everything);
-        let later = Out::default();
         let log = LogBlock::default();
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { traits };
         let running = Running {
@@ -153,7 +152,7 @@ impl Shard {
             fetched: 0,
             is_probing: false,
             started,
-            deferred_pushes: later,
+            deferred_pushes: Out::default(),
             log,
             tentative: None,
         };
@@ -316,7 +315,7 @@ impl Shard {
         let (visiting, touches) = (running.transaction.is_some(), request.origin.touches);
         self.data.begin_block(std::mem::take(&mut running.log));
         let (id, args) = (request.command, running.batch.args(request));
-        match self.authorize_in_block(io, client, id, &args, request.origin.database.into()) {
+        match self.authorizer().authorize_in_block(io, client, id, &args, request.origin.database.into()) {
             Ok(()) => self.execute_in_block(io, client, id, touches, visiting, &args),
             Err(error) => {
                 self.metrics.stats.record_rejected(id.index());
@@ -362,7 +361,7 @@ impl Shard {
     }
 
     fn finish_block(&mut self, io: &mut ShardIo, client: &mut Client, running: Running) {
-        let Running { batch, transaction, started, deferred_pushes: later, log, tentative, .. } = running;
+        let Running { batch, transaction, started, deferred_pushes, log, tentative, .. } = running;
         client.session.modes.in_block = false;
         if let Some(tentative) = tentative {
             revoke_if_lost(&self.env, &self.cluster, &mut self.metrics.stats, client, tentative);
@@ -374,8 +373,8 @@ impl Shard {
         }
         let watched = std::mem::take(&mut client.block.unwatch_after);
         self.forget_watched(io, watched);
-        if !later.is_empty() {
-            push_message(&self.env, &mut self.clients, client, &later);
+        if !deferred_pushes.is_empty() {
+            push_message(&self.env, &mut self.clients, client, &deferred_pushes);
         }
         self.pubsub.flush_deferred(&mut self.clients, client);
         let nanoseconds = self.metrics.nanoseconds_since(started);
