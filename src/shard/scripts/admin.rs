@@ -48,7 +48,7 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
     let reply = call.here(|shard, _| {
         let reply = build_reply(call.proto, |out| shard.scripts.engine.function_command(&call.args(), out))?;
-        shard.data.changes += 1;
+        shard.data.add_changes(1);
         shard.data.log_call(shard.gates, &mut shard.clients, &call);
         Ok(reply)
     });

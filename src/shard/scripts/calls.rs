@@ -50,9 +50,10 @@ impl Shard {
             self.process_key_changes(io, None);
         }
         let now_ms = std::mem::replace(&mut self.env.now_ms, attempt.footprint.now_ms);
-        self.data.in_script = true;
+        self.data.set_in_script(true);
         let result = self.run_events(io, invocation, attempt);
-        (self.env.now_ms, self.data.in_script) = (now_ms, false);
+        self.env.now_ms = now_ms;
+        self.data.set_in_script(false);
         result
     }
 

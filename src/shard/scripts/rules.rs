@@ -56,7 +56,7 @@ impl<'a> Rules<'a> {
             }
         }
         if self.gates.guarded {
-            self.env.check_node_state(traits, data.in_script).map_err(rejected)?;
+            self.env.check_node_state(traits, data.in_script()).map_err(rejected)?;
         }
         if is_out_of_memory && traits.flags().has(Flags::DENYOOM) && !in_block {
             return Err(rejected(Error::OutOfMemory));

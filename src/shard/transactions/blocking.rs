@@ -96,7 +96,7 @@ impl Shard {
         args: &Args<'_>,
     ) {
         let response = self.run_here(io, client, call, args);
-        match self.data.blocking.block.take() {
+        match self.data.blocking_mut().block.take() {
             Some(block) => {
                 self.start_waiting(io, client, call, args, block, response.nanoseconds);
             }
@@ -122,7 +122,7 @@ impl Shard {
         client.blocked = Some(Box::new(Blocked {
             waiter,
             command: call.id,
-            args: self.data.blocking.retry_args.take().unwrap_or_else(|| args.to_owned()),
+            args: self.data.blocking_mut().retry_args.take().unwrap_or_else(|| args.to_owned()),
             database: call.database,
             touches: call.touches,
             keys: block.keys,
@@ -224,9 +224,9 @@ impl Shard {
             return self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
         }
         self.metrics.begin_command();
-        self.data.blocking = Blocking { ready_key: Some(argument), ..Blocking::default() };
+        *self.data.blocking_mut() = Blocking { ready_key: Some(argument), ..Blocking::default() };
         let mut response = self.run_here(io, client, &call, &blocked.args.args());
-        let still_blocked = std::mem::take(&mut self.data.blocking).block.is_some();
+        let still_blocked = std::mem::take(self.data.blocking_mut()).block.is_some();
         blocked.nanoseconds += response.nanoseconds;
         response.nanoseconds = blocked.nanoseconds;
         client.blocked = Some(blocked);

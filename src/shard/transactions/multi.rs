@@ -500,7 +500,7 @@ fn decide_verdict(
     {
         return Verdict::Refused(redirection);
     }
-    let refused = if gates.guarded { env.check_node_state(traits, data.in_script) } else { Ok(()) };
+    let refused = if gates.guarded { env.check_node_state(traits, data.in_script()) } else { Ok(()) };
     match refused {
         Err(error) => Verdict::Refused(aborted_by(&error)),
         Ok(()) if broken => Verdict::WatchFailed,

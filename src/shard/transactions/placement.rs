@@ -73,8 +73,8 @@ pub(super) fn plan_block(env: &Env, keyspace: &Keyspace, plan: &mut Plan, batch:
     }
 }
 
-/// Plans the fetch for the next commands of a block that has locked everything, up to the first that is not a plain data
-/// command, and counts them as fetched. Returns `None` if all their keys are on this shard.
+/// Plans the fetch for the next commands of a block that has locked everything, up to the first that is not a plain
+/// data command, and counts them as fetched. Returns `None` if all their keys are on this shard.
 pub(super) fn plan_fetch(env: &Env, keyspace: &Keyspace, client: &Client, running: &mut Running) -> Option<Plan> {
     let mut plan = Plan::new(&env.slots, client.socket);
     running.fetched = running.next;

@@ -189,7 +189,7 @@ pub async fn swap_db(call: Rc<Call>) -> Result<Out, Error> {
         call.on_all(move |shard, io| shard.swap_databases(io, a, b)).await;
     }
     call.here(|shard, _| {
-        shard.data.changes += 1;
+        shard.data.add_changes(1);
         shard.data.log_call(shard.gates, &mut shard.clients, &call);
     });
     call.unlock(lock);

@@ -1,11 +1,11 @@
 //! The queue for the whole-node lock, and the deferral of requests for all keys while a long script holds locks.
 //!
-//! A shard's requests for the whole-node lock start one at a time, because thousands of them in every shard's lock queue
-//! would stall all other clients.
+//! A shard's requests for the whole-node lock start one at a time, because thousands of them in every shard's lock
+//! queue would stall all other clients.
 //!
 //! No command overtakes a waiting request that it conflicts with. A DBSIZE, a SCAN or a snapshot that queued for a long
-//! script's locks would therefore stall every client. It is *deferred* instead: it waits outside the lock table, where it
-//! conflicts with nothing. Requests for the whole node wait here, and jobs for a whole shard in
+//! script's locks would therefore stall every client. It is *deferred* instead: it waits outside the lock table, where
+//! it conflicts with nothing. Requests for the whole node wait here, and jobs for a whole shard in
 //! [`Locks`](super::locks::Locks).
 //!
 //! Invariants

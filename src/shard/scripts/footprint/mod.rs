@@ -121,17 +121,17 @@ impl Footprint {
         (self.log, self.deferred_effects) = Default::default();
     }
 
-    /// Directs log entries into the script's block until [`Footprint::leave_log`]. Unless `replicates`, only expiries are
-    /// logged.
+    /// Directs log entries into the script's block until [`Footprint::leave_log`]. Unless `replicates`, only expiries
+    /// are logged.
     #[inline]
     pub fn enter_log(&mut self, data: &mut Data, replicates: bool) {
         data.begin_block(std::mem::take(&mut self.log));
-        data.is_unlogged = !replicates;
+        data.set_unlogged(!replicates);
     }
 
     #[inline]
     pub fn leave_log(&mut self, data: &mut Data) {
-        data.is_unlogged = false;
+        data.set_unlogged(false);
         self.log = data.log.leave_block();
     }
 
