@@ -72,7 +72,7 @@ impl Env {
         let writes = has.has(Flags::WRITE);
         if writes && self.role == Role::Primary {
             self.disk_trouble()?;
-            // The calls of a script are checked in `may_call`, which exempts the busy script itself.
+            // The calls of a script are checked in `Rules::check_call`, which exempts the busy script itself.
             if !in_script {
                 self.shared.long_scripts.check_writes(self.role)?;
             }
