@@ -192,9 +192,9 @@ impl Shard {
         self.authorizer().deny(io, client, denial, context)
     }
 
-    #[deprecated(note = "use acl::client_line(&self.env, &self.pubsub.registry, io, client)")]
+    #[deprecated(note = "use acl::client_line(&self.env, self.pubsub.registry(), io, client)")]
     pub(super) fn client_line(&self, io: Option<&mut ShardIo>, client: &Client) -> String {
-        acl::client_line(&self.env, &self.pubsub.registry, io, client)
+        acl::client_line(&self.env, self.pubsub.registry(), io, client)
     }
 
     #[deprecated(note = "use self.pauses.begin_pending(); self.apply_holds()")]

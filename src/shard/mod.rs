@@ -94,7 +94,7 @@ pub struct Shard {
     pauses: clients::pauses::Pauses,
     pubsub: push::pubsub::PubSub,
     /// Client-side caching (CLIENT TRACKING).
-    caching: push::tracking::Caching,
+    tracking: push::tracking::Tracking,
     monitors: push::monitor::Monitors,
     /// Connections that MIGRATE keeps open.
     migrate_pool: server::MigratePool,
@@ -288,7 +288,7 @@ impl Shard {
             moves: Default::default(),
             pauses: Default::default(),
             pubsub: push::pubsub::PubSub::new(id),
-            caching: push::tracking::Caching::new(seed),
+            tracking: push::tracking::Tracking::new(seed),
             migrate_pool: Default::default(),
             monitors: Default::default(),
             replication: Default::default(),
@@ -323,7 +323,7 @@ impl Shard {
         let shards = self.env.shards();
         self.batches.set_shards(shards);
         self.pubsub.set_shards(shards);
-        self.caching.set_shards(shards);
+        self.tracking.set_shards(shards);
         self.monitors.set_shards(shards);
         self.metrics.set_shards(shards);
     }

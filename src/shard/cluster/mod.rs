@@ -65,7 +65,7 @@ impl Shard {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
             });
             self.redirect_blocked(io);
-            let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry.names(Kind::ShardChannel));
+            let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry().names(Kind::ShardChannel));
             self.pubsub.close_shard_channels(&self.env, &mut self.clients, io, &lost);
         }
     }

@@ -17,7 +17,7 @@ impl Shard {
     /// Returns whether any key-change hook is active.
     pub(in crate::shard) fn watches_keys(&self) -> bool {
         !self.transactions.watches().is_empty()
-            || self.caching.watches_keys()
+            || self.tracking.watches_keys()
             || !self.transactions.waiters().is_empty()
             || self.env.config.notify_keyspace_events.any()
     }
@@ -48,7 +48,7 @@ impl Shard {
 
     /// Processes the changes that come back with lent keys. The borrower has already sent their invalidations.
     pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
-        self.run_hooks(io, &checkout.changes, |shard, key, _| shard.caching.restore_readers(checkout, key));
+        self.run_hooks(io, &checkout.changes, |shard, key, _| shard.tracking.restore_readers(checkout, key));
     }
 
     /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.

@@ -215,7 +215,7 @@ impl Shard {
                 let client = self
                     .clients
                     .get(socket)
-                    .map(|client| client_line(&self.env, &self.pubsub.registry, Some(io), client));
+                    .map(|client| client_line(&self.env, self.pubsub.registry(), Some(io), client));
                 self.access.log_script_denials(&self.env.config, denials, &client.unwrap_or_default());
             }
             Notice::TransactionIsStuck(transaction, kind) => self.on_stuck(io, transaction, kind),
@@ -242,15 +242,15 @@ impl Shard {
             }
             Notice::MonitorLine(line) => self.monitors.show(&self.env, &mut self.clients, &mut self.pubsub, &line),
             Notice::KeysRead { keys, reader } => {
-                self.caching.remember_keys(&keys, reader);
+                self.tracking.remember_keys(&keys, reader);
                 self.on_tracking_table_grown();
             }
             Notice::TracksPrefixes(socket, settings) => {
-                self.caching.add_prefixes(tracker(socket), &settings);
+                self.tracking.add_prefixes(tracker(socket), &settings);
                 self.set_gates();
             }
             Notice::UntracksPrefixes(socket, settings) => {
-                self.caching.remove_prefixes(tracker(socket), &settings);
+                self.tracking.remove_prefixes(tracker(socket), &settings);
                 self.set_gates();
             }
             Notice::RedirectLost(socket) => self.invalidator().on_redirect_lost(socket),

@@ -2,7 +2,6 @@
 //!
 //! Each kind has its own part. This file connects the parts to the shard's gates, keys and clients.
 
-mod deprecated;
 pub mod monitor;
 pub mod pubsub;
 #[cfg(test)]
@@ -30,7 +29,7 @@ impl Shard {
     /// Borrows the parts that sending invalidations needs.
     #[inline]
     pub(super) fn invalidator(&mut self) -> Invalidator<'_> {
-        Invalidator { tracking: &mut self.caching, env: &self.env, clients: &mut self.clients }
+        Invalidator { tracking: &mut self.tracking, env: &self.env, clients: &mut self.clients }
     }
 
     /// Posts the messages published in this tick to the cluster bus and the other shards.
@@ -42,7 +41,7 @@ impl Shard {
     /// Records that a tracking client has read a command's keys.
     #[cold]
     pub(super) fn remember_reads(&mut self, io: &mut ShardIo, call: &Call, args: &Args<'_>, reader: Reader) {
-        if self.caching.remember_reads(&self.env, &mut self.data, io, call, args, reader) {
+        if self.tracking.remember_reads(&self.env, &mut self.data, io, call, args, reader) {
             self.on_tracking_table_grown();
         }
     }
@@ -58,7 +57,7 @@ impl Shard {
     /// Shrinks the table gradually after its limit was lowered, and stops change recording once it is empty. Runs ten
     /// times per second.
     pub(super) fn maintain_tracking_table(&mut self) {
-        if !self.caching.table.is_empty() {
+        if !self.tracking.table().is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
         } else if self.data.keyspace().changes.is_recording() {
             self.set_gates();
@@ -72,7 +71,7 @@ impl Shard {
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        self.caching.lend_readers(checkout);
+        self.tracking.lend_readers(checkout);
     }
 
     /// Invalidates the borrowed keys that have changed since the last call.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::monitor::Monitors;
 use super::pubsub::{PubSub, Publisher};
-use super::tracking::{Caching, Cause, Invalidator};
+use super::tracking::{Cause, Invalidator, Tracking};
 use crate::acl::Users;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
@@ -60,7 +60,7 @@ fn a_message_to_the_running_client_follows_its_reply() {
 #[test]
 fn a_read_is_invalidated_once() {
     let (env, mut io, mut clients) = one_client();
-    let mut tracking = Caching::new(1);
+    let mut tracking = Tracking::new(1);
     tracking.set_shards(1);
     clients.with_client(SOCKET, |_, client| tracking.enable(&env, &mut io, client, Settings::default()));
     tracking.remember_keys(&[b"k"[..].into()], Reader::new(0, SOCKET, 0));

@@ -135,7 +135,7 @@ impl Shard {
         self.resize_per_shard_state();
         self.announce_monitors(io);
         for kind in Kind::ALL {
-            let names: Arc<[_]> = self.pubsub.registry.all_subscriptions(kind).cloned().collect();
+            let names: Arc<[_]> = self.pubsub.registry().all_subscriptions(kind).cloned().collect();
             let notice = || Notice::Subscriptions { kind, names: names.clone(), change: Change::Joined };
             new.clone().for_each(|shard| self.notify(io, shard, notice()));
         }

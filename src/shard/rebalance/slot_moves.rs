@@ -140,13 +140,13 @@ impl Shard {
 
     pub(super) fn take_slot_data(&mut self, slots: &Range<u16>) -> SlotData {
         let (queues, versions) = self.transactions.take_slots(slots);
-        SlotData { keys: self.data.take_slots(slots), queues, versions, readers: self.caching.table.take_slots(slots) }
+        SlotData { keys: self.data.take_slots(slots), queues, versions, readers: self.tracking.take_slots(slots) }
     }
 
     pub(super) fn insert_slot_data(&mut self, slot_data: SlotData) {
         let SlotData { keys, queues, versions, readers } = slot_data;
         self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
-        self.caching.table.insert_slots(readers);
+        self.tracking.insert_slots(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.insert_moved(queues, versions);
         // A key that became ready during a client pause still has to be served.

@@ -151,7 +151,7 @@ impl Shard {
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
             Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),
             Order::LookForSentinels => {
-                let sentinels = self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
+                let sentinels = self.pubsub.registry().subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
                 send_to_control(io, Control::SentinelsFound(sentinels > 0));
             }
             Order::CountKeys { id } => {

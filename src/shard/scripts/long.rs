@@ -101,7 +101,7 @@ impl Shard {
     /// Moves the script at `index` of `Scripts::pending` to `stage`. Called after each time slice of a busy script.
     pub(super) fn set_script_stage(&mut self, io: &mut ShardIo, index: usize, stage: Stage) {
         let long_scripts = &self.env.shared.long_scripts;
-        if stage == Stage::Busy && self.pubsub.registry.subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes()) > 0 {
+        if stage == Stage::Busy && self.pubsub.registry().subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes()) > 0 {
             long_scripts.is_watched.store(true, Ordering::Relaxed);
         }
         let status = &mut self.scripts.pending[index];

@@ -262,7 +262,7 @@ impl Shard {
             Err(error) => Ending::NotRun(error, CallResult::Failed),
         };
         if let Some(denials) = ending.take_denials() {
-            let line = client_line(&self.env, &self.pubsub.registry, Some(io), client);
+            let line = client_line(&self.env, self.pubsub.registry(), Some(io), client);
             self.access.log_script_denials(&self.env.config, denials, &line);
         }
         self.clients.ensure_output_buffer(client);

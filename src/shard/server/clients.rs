@@ -33,7 +33,7 @@ impl Shard {
                 let fd = io.fd(client.socket).unwrap_or(-1);
                 self.answer(client, id, args, |shard, client, out| {
                     let mut line = String::new();
-                    describe(&shard.env, &shard.pubsub.registry, client, fd, 0).write_line(&mut line);
+                    describe(&shard.env, shard.pubsub.registry(), client, fd, 0).write_line(&mut line);
                     Writer::new(out, client.session.proto).verbatim(&line);
                     Ok(())
                 });
@@ -56,7 +56,7 @@ impl Shard {
 
     /// Closes this shard's matching clients and returns their number.
     fn kill(&mut self, io: &mut ShardIo, request: &KillRequest, asking: u64) -> u64 {
-        let matching: HashSet<u64> = describe_all(&self.env, &self.pubsub.registry, &self.clients, io)
+        let matching: HashSet<u64> = describe_all(&self.env, self.pubsub.registry(), &self.clients, io)
             .into_iter()
             .filter(|client| request.matches(client, asking))
             .map(|client| client.id)
@@ -172,7 +172,7 @@ async fn list(call: Rc<Call>) -> Result<Out, Error> {
     let request = with_existing(&call, |existing| ListRequest::parse(&call.args(), existing))?;
     let links = links(&call).await?;
     let clients =
-        call.on_all_clients(|shard, io| describe_all(&shard.env, &shard.pubsub.registry, &shard.clients, io)).await;
+        call.on_all_clients(|shard, io| describe_all(&shard.env, shard.pubsub.registry(), &shard.clients, io)).await;
     let clients = clients.into_iter().flatten().chain(links).collect();
     let text = request.render(clients, call.client_id, call.max_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
     build_reply(call.proto, |out| {

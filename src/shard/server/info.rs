@@ -97,7 +97,15 @@ async fn gather(call: &Call) -> Result<NodeInfo, Error> {
     let status = replication::status(call).await?;
     let reports = call.on_all_clients(|shard, io| shard.report(io)).await;
     Ok(call.here(|shard, io| {
-        node_info(&shard.env, &shard.pubsub.registry, shard.caching.prefix_count(), io.driver(), used, &reports, status)
+        node_info(
+            &shard.env,
+            shard.pubsub.registry(),
+            shard.tracking.prefix_count(),
+            io.driver(),
+            used,
+            &reports,
+            status,
+        )
     }))
 }
 
@@ -142,10 +150,10 @@ impl Shard {
             garbage: self.data.upkeep().pending_frees(),
             snapshot: self.data.snapshot_info(self.env.now_ms),
             last_snapshot_s: self.data.snapshots().last_took_s(),
-            subscribers: self.pubsub.registry.clients(),
-            tracking_clients: self.caching.client_count(),
-            tracked_keys: self.caching.table.keys(),
-            tracked_items: self.caching.table.items(),
+            subscribers: self.pubsub.registry().clients(),
+            tracking_clients: self.tracking.client_count(),
+            tracked_keys: self.tracking.table().keys(),
+            tracked_items: self.tracking.table().items(),
             migrate_links: self.migrate_pool.open_links(),
             lua_bytes: self.scripts.memory_bytes(),
             own_expiries: self.data.own_expiries().len(),

@@ -82,19 +82,19 @@ pub async fn flush_db(call: Rc<Call>) -> Result<Out, Error> {
 
 /// Empties databases at once and returns the node's change count afterwards. The caller has locked all keys.
 async fn flush(call: &Call, databases: Range<usize>) -> u64 {
-    let id = call.here(|shard, _| shard.caching.begin_flush(&shard.env));
+    let id = call.here(|shard, _| shard.tracking.begin_flush(&shard.env));
     let parts = call
         .on_all(move |shard, io| {
             shard.flush(databases.clone());
             shard.data.importing().fail_all(io);
             shard.invalidator().announce_flush(io, id);
-            (shard.data.changes(), shard.caching.client_count() > 0)
+            (shard.data.changes(), shard.tracking.client_count() > 0)
         })
         .await;
     call.here(|shard, _| shard.data.log_call(shard.gates, &mut shard.clients, call));
     // Tracking clients must get their invalidation before any consequence of the reply.
     let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);
-    while is_tracked && call.on_all(move |shard, _| shard.caching.awaits_flush(id)).await.contains(&true) {}
+    while is_tracked && call.on_all(move |shard, _| shard.tracking.awaits_flush(id)).await.contains(&true) {}
     parts.iter().map(|(changes, _)| changes).sum()
 }
 

@@ -117,7 +117,7 @@ impl Shard {
             Server::Spublish => self.publish(io, client, id, Kind::ShardChannel, args),
             Server::PubSub => self.answer(client, id, args, |shard, client, out| {
                 let name = shard.env.commands.get(id).name;
-                pubsub::query(&shard.pubsub.registry, name, args, &mut Writer::new(out, client.session.proto))
+                pubsub::query(shard.pubsub.registry(), name, args, &mut Writer::new(out, client.session.proto))
             }),
             Server::Wait => self.wait(io, client, id, args, replication::parse_wait(&self.env, args)),
             Server::WaitAof => self.wait(io, client, id, args, replication::parse_wait_aof(&self.env, args)),

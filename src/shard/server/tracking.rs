@@ -51,14 +51,14 @@ impl Shard {
         };
         let mut settings = options.apply(client.tracking.as_deref())?;
         settings.redirect = redirect;
-        self.caching.enable(&self.env, io, client, settings);
+        self.tracking.enable(&self.env, io, client, settings);
         self.set_gates();
         Ok(())
     }
 
     /// Turns a client's tracking off, if it is on.
     pub(in crate::shard) fn stop_tracking(&mut self, io: &mut ShardIo, client: &mut Client) {
-        if self.caching.disable(&self.env, io, client) {
+        if self.tracking.disable(&self.env, io, client) {
             self.set_gates();
         }
     }

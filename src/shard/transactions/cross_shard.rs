@@ -113,7 +113,7 @@ impl Shard {
     /// Ends a transaction: returns all borrowed entries and releases the locks.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
         self.collect_changes(number);
-        self.transactions.in_progress.reclaim_borrowed(&self.env, &mut self.data, &mut self.caching, number);
+        self.transactions.in_progress.reclaim_borrowed(&self.env, &mut self.data, &mut self.tracking, number);
         let actions = self.transactions.in_progress.check_in_all(number);
         self.execute_actions(io, number, actions);
     }
@@ -124,7 +124,7 @@ impl Shard {
             return;
         }
         let broken =
-            self.transactions.in_progress.accept_borrowed(&self.env, &mut self.data, &mut self.caching, number);
+            self.transactions.in_progress.accept_borrowed(&self.env, &mut self.data, &mut self.tracking, number);
         match self.transactions.in_progress.take_work(number) {
             Some(Work::Command { socket, batch }) => {
                 self.with_connection(socket, |shard, connection| {
@@ -194,7 +194,7 @@ impl Shard {
     /// Fills a check-out for another shard with the entries of its keys and their tracking clients.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         checkout.collect(&mut self.data.keyspace, self.env.now_ms);
-        if !self.caching.table.is_empty() {
+        if !self.tracking.table().is_empty() {
             self.lend_readers(io, checkout);
         }
     }

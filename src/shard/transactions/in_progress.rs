@@ -11,7 +11,7 @@ use crate::runtime::SocketId;
 use crate::runtime::task::Sender;
 use crate::session::batch::Batch;
 use crate::shard::data::Data;
-use crate::shard::push::tracking::Caching;
+use crate::shard::push::tracking::Tracking;
 use crate::shard::replication::Replication;
 use crate::shard::{Env, scripts};
 use crate::transaction::checkout::{CheckOut, Parts};
@@ -207,13 +207,19 @@ impl InProgress {
     }
 
     /// Installs the entries borrowed from other shards. Returns whether a watched key has changed.
-    pub(super) fn accept_borrowed(&mut self, env: &Env, data: &mut Data, caching: &mut Caching, number: usize) -> bool {
+    pub(super) fn accept_borrowed(
+        &mut self,
+        env: &Env,
+        data: &mut Data,
+        tracking: &mut Tracking,
+        number: usize,
+    ) -> bool {
         let mut broken = false;
         for (shard, part) in &mut self.slab[number].parts {
             let Some(part) = part else { continue };
             broken |= part.watch_failed;
             if *shard != env.id {
-                caching.borrow_readers(part);
+                tracking.borrow_readers(part);
                 part.visit(data.borrowed());
             }
         }
@@ -229,10 +235,10 @@ impl InProgress {
     }
 
     /// Moves the borrowed entries back into their check-outs.
-    pub(super) fn reclaim_borrowed(&mut self, env: &Env, data: &mut Data, caching: &mut Caching, number: usize) {
+    pub(super) fn reclaim_borrowed(&mut self, env: &Env, data: &mut Data, tracking: &mut Tracking, number: usize) {
         for (shard, part) in &mut self.slab[number].parts {
             if let Some(part) = part.as_mut().filter(|_| *shard != env.id) {
-                caching.return_readers(part);
+                tracking.return_readers(part);
                 part.reclaim_entries(data.borrowed());
             }
         }

@@ -145,13 +145,13 @@ impl Shard {
         if !visitors.is_empty() {
             let borrowed = self.data.borrowed();
             visitors.iter_mut().for_each(|checkout| checkout.visit(borrowed));
-            visitors.iter_mut().for_each(|checkout| self.caching.borrow_readers(checkout));
+            visitors.iter_mut().for_each(|checkout| self.tracking.borrow_readers(checkout));
         }
         self.serve_waiter(io, serving.turn);
         readers.into_iter().for_each(|reader| self.serve_waiter(io, reader));
         if !visitors.is_empty() {
             self.invalidate_borrowed(Some((here, serving.turn.waiter.socket)));
-            visitors.iter_mut().for_each(|checkout| self.caching.return_readers(checkout));
+            visitors.iter_mut().for_each(|checkout| self.tracking.return_readers(checkout));
             let borrowed = self.data.borrowed();
             visitors.iter_mut().for_each(|checkout| checkout.reclaim_entries(borrowed));
             let changes = borrowed.changes.take();

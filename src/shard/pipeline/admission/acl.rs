@@ -183,7 +183,7 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn authorizer(&mut self) -> Authorizer<'_> {
         let Shard { env, access, metrics, pubsub, dispatch, .. } = self;
-        Authorizer { env, access, metrics, registry: &pubsub.registry, exec_id: dispatch.exec_id }
+        Authorizer { env, access, metrics, registry: pubsub.registry(), exec_id: dispatch.exec_id }
     }
 
     /// Applies a user change, and closes clients whose user was deleted or lost a channel that they subscribe to. The
@@ -192,7 +192,7 @@ impl Shard {
         self.access.users.apply(change);
         let clients = self.clients.iter().map(|connection| &connection.client);
         let revoked: Vec<_> = clients
-            .filter(|client| self.access.is_revoked(&self.pubsub.registry, client))
+            .filter(|client| self.access.is_revoked(self.pubsub.registry(), client))
             .map(|client| (client.id, client.socket))
             .collect();
         self.clients.update_users(&self.access.users);

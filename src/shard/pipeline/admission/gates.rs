@@ -54,7 +54,7 @@ impl Shard {
     pub fn set_gates(&mut self) {
         self.gates = Gates {
             monitors: self.monitors.any(),
-            tracking: self.caching.clients > 0,
+            tracking: self.tracking.client_count() > 0,
             paused: self.pauses.is_paused(),
             memory_limit: enforces_maxmemory(&self.env),
             full: self.gates.full,

@@ -42,7 +42,7 @@ struct PendingPublish {
 
 /// Per-shard pub/sub state.
 pub struct PubSub {
-    pub registry: Registry,
+    registry: Registry,
     outgoing: Vec<Option<Box<Publications>>>,
     #[allow(clippy::vec_box)] // they travel boxed
     spare: Vec<Box<Publications>>,
@@ -87,6 +87,11 @@ impl PubSub {
         self.registry.set_shards(shards);
         self.outgoing.resize_with(shards, || None);
         self.reach.resize(shards, 0);
+    }
+
+    /// Returns this shard's subscriptions, with the counts that other shards have announced.
+    pub fn registry(&self) -> &Registry {
+        &self.registry
     }
 
     /// Returns how many subscribers would receive a message, based on the counts that other shards have announced.

@@ -8,7 +8,7 @@
 //!   copy.
 //! - After a change, the returned copy replaces the owner's readers. Without a change, the owner keeps its own.
 
-use super::{Caching, Invalidator};
+use super::{Invalidator, Tracking};
 use crate::keyspace::{ChangeKind, Changes, Keyspace};
 use crate::shard::data::key_changes::{Author, with_causes};
 use crate::tracking::{Place, Reader};
@@ -16,7 +16,7 @@ use crate::transaction::checkout::CheckOut;
 
 // On the owner
 
-impl Caching {
+impl Tracking {
     /// Copies the readers of the keys that are lent for writing into the check-out.
     pub fn lend_readers(&self, checkout: &mut CheckOut) {
         let copy = |(slot, key): (u16, &[u8])| Some((key.into(), self.table.readers(slot, key)?.clone()));
@@ -34,7 +34,7 @@ impl Caching {
 
 // On the borrower
 
-impl Caching {
+impl Tracking {
     #[inline]
     pub fn borrow_readers(&mut self, checkout: &mut CheckOut) {
         if !checkout.readers.is_empty() {

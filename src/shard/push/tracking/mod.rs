@@ -17,6 +17,7 @@ mod borrowed;
 mod delivery;
 mod output;
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
@@ -32,7 +33,7 @@ use crate::shard::data::key_changes::Author;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Notice, ShardIo, post_notice, post_notice_to_others};
 use crate::tracking::{
-    Messages, Mode, Place, Prefixes, Reader, Readers, Reason, RouteCache, Settings, Table, Text, Texts, Tracker,
+    Messages, Mode, Part, Place, Prefixes, Reader, Readers, Reason, RouteCache, Settings, Table, Text, Texts, Tracker,
 };
 use crate::types::rng::Rng;
 
@@ -40,13 +41,13 @@ use crate::types::rng::Rng;
 pub type FlushId = (usize, u64);
 
 /// Per-shard client-side caching state.
-pub struct Caching {
+pub struct Tracking {
     /// The readers of each of this shard's keys.
-    pub table: Table,
+    table: Table,
     /// The `BCAST` subscribers of each prefix. Identical on every shard.
     prefixes: Prefixes,
     /// Number of this shard's clients that have tracking on.
-    pub clients: usize,
+    clients: usize,
     texts: Texts,
     routes: RouteCache,
     /// The readers of the keys that this shard has borrowed for writing.
@@ -66,9 +67,9 @@ pub struct Caching {
     rng: Rng,
 }
 
-impl Caching {
-    pub fn new(seed: u64) -> Caching {
-        Caching {
+impl Tracking {
+    pub fn new(seed: u64) -> Tracking {
+        Tracking {
             table: Table::default(),
             prefixes: Prefixes::default(),
             clients: 0,
@@ -92,6 +93,21 @@ impl Caching {
     /// Returns whether any client tracks changes to this shard's keys.
     pub fn watches_keys(&self) -> bool {
         !self.table.is_empty() || !self.prefixes.is_empty()
+    }
+
+    #[inline]
+    pub fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Removes the readers of slots that move to another shard.
+    pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
+        self.table.take_slots(slots)
+    }
+
+    /// Adds the readers of slots that arrive from another shard.
+    pub fn insert_slots(&mut self, readers: Vec<(u16, Part)>) {
+        self.table.insert_slots(readers);
     }
 
     /// Returns the number of this shard's clients that have tracking on.
@@ -212,7 +228,7 @@ pub enum Cause {
 
 /// The tracking state, together with the clients that its invalidations are written to.
 pub struct Invalidator<'a> {
-    pub tracking: &'a mut Caching,
+    pub tracking: &'a mut Tracking,
     pub env: &'a Env,
     pub clients: &'a mut ClientTable,
 }

@@ -130,11 +130,12 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
         return None;
     }
     let map = target.clone();
-    let slots = on_all(core, move |shard, _| longest_step(&shard.env, &shard.data, shard.caching.table.keys(), &map))
-        .await
-        .into_iter()
-        .min()
-        .unwrap_or(1);
+    let slots =
+        on_all(core, move |shard, _| longest_step(&shard.env, &shard.data, shard.tracking.table().keys(), &map))
+            .await
+            .into_iter()
+            .min()
+            .unwrap_or(1);
     Some(now.towards(target, slots))
 }
 
