@@ -11,6 +11,7 @@ use crate::config::{Config, TlsUserField};
 use crate::net::tls;
 use crate::runtime::SocketId;
 use crate::session::{Routing, Session};
+use crate::shard::server::log_in_as;
 use crate::shard::{Shard, ShardIo};
 
 /// Starts the server's side of the TLS handshake on a new connection.
@@ -49,7 +50,7 @@ impl Shard {
                 shard.clients.end_with_error(&mut shard.metrics.stats, client, &Error::with(text.into_owned()));
             } else if let Some(user) = io.peer_certificate(socket).and_then(|der| user_named_by(config, users, der)) {
                 // Without such a user the client may still use AUTH.
-                shard.log_in_as(client, &user);
+                log_in_as(&mut shard.authorizer(), client, &user);
             }
         });
     }

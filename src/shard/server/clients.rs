@@ -209,7 +209,11 @@ async fn pause(call: Rc<Call>) -> Result<Out, Error> {
     if request.until_ms > 0 {
         let pause = Pause { until_ms: request.until_ms as u64, writes_only: request.mode == PauseMode::Write };
         call.here(|shard, _| check_no_busy_script(&shard.env))?;
-        call.on_all(|shard, _| shard.begin_pending_pause()).await;
+        call.on_all(|shard, _| {
+            shard.pauses.begin_pending();
+            shard.apply_holds();
+        })
+        .await;
         super::migrate::await_transfers(&call, pause.until_ms).await;
         let waited = await_writing_scripts(&call, pause.until_ms).await;
         let is_granted = waited.is_ok();
@@ -217,7 +221,8 @@ async fn pause(call: Rc<Call>) -> Result<Out, Error> {
             if is_granted {
                 shard.pause(extend_pause(shard.pauses.by_client(), pause));
             }
-            shard.end_pending_pause();
+            shard.pauses.end_pending();
+            shard.apply_holds();
         })
         .await;
         waited?;

@@ -30,7 +30,7 @@ pub(super) use client_info::describe;
 pub(super) use config::may_debug;
 pub(super) use migrate::MigratePool;
 pub(super) use pubsub::is_for_subscribers;
-pub(super) use session::write_time;
+pub(super) use session::{log_in_as, write_time};
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -96,8 +96,12 @@ impl Shard {
                 Writer::new(out, client.session.proto).bulk(args.get(1));
                 Ok(())
             }),
-            Server::Auth => self.answer(client, id, args, |shard, client, out| shard.auth(io, client, args, out)),
-            Server::Hello => self.answer(client, id, args, |shard, client, out| shard.hello(io, client, args, out)),
+            Server::Auth => self.answer(client, id, args, |shard, client, out| {
+                session::auth(&mut shard.authorizer(), io, client, args, out)
+            }),
+            Server::Hello => self.answer(client, id, args, |shard, client, out| {
+                session::hello(&mut shard.authorizer(), io, client, args, out)
+            }),
             Server::Select => self
                 .answer(client, id, args, |shard, client, out| session::select(&shard.env.config, client, args, out)),
             Server::Reset => self.reset_client(io, client, id, args),

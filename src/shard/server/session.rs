@@ -12,6 +12,7 @@ use crate::commands::{Error, Outcome};
 use crate::config::Config;
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::session::client::Client;
+use crate::shard::pipeline::admission::acl::Authorizer;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Shard, ShardIo};
 
@@ -67,67 +68,77 @@ pub fn ok(client: &Client, out: &mut Out) -> Outcome {
     Ok(())
 }
 
+/// Runs `AUTH [username] password`.
+pub(super) fn auth(
+    authorizer: &mut Authorizer<'_>,
+    io: &mut ShardIo,
+    client: &mut Client,
+    args: &Args<'_>,
+    out: &mut Out,
+) -> Outcome {
+    match args.len() {
+        2 if authorizer.users().default_user().takes_any_password() => return Err(NO_PASSWORD),
+        2 => log_in(authorizer, io, client, args.get(0), DEFAULT_USER.as_bytes(), args.get(1))?,
+        3 => log_in(authorizer, io, client, args.get(0), args.get(1), args.get(2))?,
+        _ => return Err(Error::Syntax),
+    }
+    ok(client, out)
+}
+
+/// Runs HELLO, which may also authenticate and name the client.
+pub(super) fn hello(
+    authorizer: &mut Authorizer<'_>,
+    io: &mut ShardIo,
+    client: &mut Client,
+    args: &Args<'_>,
+    out: &mut Out,
+) -> Outcome {
+    let Hello { proto, auth, name } = Hello::parse(args)?;
+    if let Some((user, password)) = auth {
+        log_in(authorizer, io, client, args.get(0), user, password)?;
+    }
+    if !client.session.is_authenticated() {
+        return Err(HELLO_NOAUTH);
+    }
+    client.identity.name = name.unwrap_or_else(|| std::mem::take(&mut client.identity.name));
+    client.session.proto = proto.unwrap_or(client.session.proto);
+    let config = authorizer.config();
+    let role = if config.replicaof.is_some() { "replica" } else { "master" };
+    write_hello(&mut Writer::new(out, client.session.proto), client.id, mode(config), role, &config.availability_zone);
+    Ok(())
+}
+
+/// Authenticates a client. On failure it keeps its current user. `command` is for ACL LOG.
+fn log_in(
+    authorizer: &mut Authorizer<'_>,
+    io: &mut ShardIo,
+    client: &mut Client,
+    command: &[u8],
+    user: &[u8],
+    password: &[u8],
+) -> Outcome {
+    let Some(known) = authorizer.users().authenticate(user, password) else {
+        let context = if client.session.modes.in_block { Context::Multi } else { Context::TopLevel };
+        authorizer.deny(Some(io), client, Denial::new(Reason::Auth, user, command), context);
+        return Err(WRONGPASS);
+    };
+    client.session.log_in(known.clone());
+    Ok(())
+}
+
+/// Logs in the user that a client's certificate names, without a password. If that user is missing or disabled, the
+/// client keeps its current user and ACL LOG gets an entry.
+pub fn log_in_as(authorizer: &mut Authorizer<'_>, client: &mut Client, user: &[u8]) -> bool {
+    let Some(known) = authorizer.users().get(user).filter(|known| known.is_enabled()) else {
+        authorizer.deny(None, client, Denial::new(Reason::TlsCertificate, user, b""), Context::TopLevel);
+        return false;
+    };
+    client.session.log_in(known.clone());
+    true
+}
+
 impl Shard {
-    pub(super) fn auth(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
-        match args.len() {
-            2 if self.access.users.default_user().takes_any_password() => return Err(NO_PASSWORD),
-            2 => self.log_in(io, client, args.get(0), DEFAULT_USER.as_bytes(), args.get(1))?,
-            3 => self.log_in(io, client, args.get(0), args.get(1), args.get(2))?,
-            _ => return Err(Error::Syntax),
-        }
-        ok(client, out)
-    }
-
-    /// Authenticates a client. On failure it keeps its current user. `command` is for ACL LOG.
-    fn log_in(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        command: &[u8],
-        user: &[u8],
-        password: &[u8],
-    ) -> Outcome {
-        let Some(known) = self.access.users.authenticate(user, password) else {
-            let context = if client.session.modes.in_block { Context::Multi } else { Context::TopLevel };
-            self.deny(Some(io), client, Denial::new(Reason::Auth, user, command), context);
-            return Err(WRONGPASS);
-        };
-        client.session.log_in(known.clone());
-        Ok(())
-    }
-
-    /// Logs in the user that a client's certificate names, without a password. If that user is missing or disabled, the
-    /// client keeps its current user and ACL LOG gets an entry.
-    pub fn log_in_as(&mut self, client: &mut Client, user: &[u8]) -> bool {
-        let Some(known) = self.access.users.get(user).filter(|known| known.is_enabled()) else {
-            self.deny(None, client, Denial::new(Reason::TlsCertificate, user, b""), Context::TopLevel);
-            return false;
-        };
-        client.session.log_in(known.clone());
-        true
-    }
-
-    pub(super) fn hello(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
-        let Hello { proto, auth, name } = Hello::parse(args)?;
-        if let Some((user, password)) = auth {
-            self.log_in(io, client, args.get(0), user, password)?;
-        }
-        if !client.session.is_authenticated() {
-            return Err(HELLO_NOAUTH);
-        }
-        client.identity.name = name.unwrap_or_else(|| std::mem::take(&mut client.identity.name));
-        client.session.proto = proto.unwrap_or(client.session.proto);
-        let role = if self.env.config.replicaof.is_some() { "replica" } else { "master" };
-        write_hello(
-            &mut Writer::new(out, client.session.proto),
-            client.id,
-            mode(&self.env.config),
-            role,
-            &self.env.config.availability_zone,
-        );
-        Ok(())
-    }
-
+    /// Runs RESET, which ends every mode of the connection.
     pub(super) fn reset_client(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         self.stop_monitor(io, client);
         forget_block(&mut self.batches, client);

@@ -109,6 +109,14 @@ pub struct Authorizer<'a> {
 }
 
 impl Authorizer<'_> {
+    pub fn users(&self) -> &Users {
+        &self.access.users
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.env.config
+    }
+
     /// Checks that an unauthenticated, restricted or subscribed client may use a command.
     #[inline(never)]
     pub fn may_run(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Outcome {
