@@ -42,6 +42,13 @@ impl Env {
         Env { id, shared, config, commands, slots, role, loading, now_ms: clock::unix_ms(), core: Weak::new() }
     }
 
+    /// Returns the environment of a node with one shard and the default configuration.
+    #[cfg(test)]
+    pub fn for_tests() -> Env {
+        let shared = Shared::new(1, String::new(), std::sync::mpsc::channel().0);
+        Env::new(0, SlotMap::even(1), Arc::new(shared), Arc::default(), Arc::new(Commands::new()))
+    }
+
     /// Returns the number of shards in the node, active or not.
     #[inline]
     pub fn shards(&self) -> usize {

@@ -217,14 +217,14 @@ impl Service for Shard {
         if self.gates.memory_limit {
             self.evictor().share_eviction(io);
         }
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             // Changes made by expiry and eviction outside commands.
             self.process_key_changes(io, None);
         }
         if !lazy_free::is_empty() {
             self.data.upkeep_mut().free_in_background(&self.env);
         }
-        if self.data.snapshots.is_running() {
+        if self.data.snapshots().is_running() {
             self.data.check_snapshot_backlog(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);
         }
         if self.cluster.removal.is_running() {

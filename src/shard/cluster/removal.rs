@@ -281,3 +281,24 @@ impl Shard {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::{Expiry, NewStr};
+    use crate::slots::{SLOTS, slot_of};
+
+    #[test]
+    fn a_slot_stays_pending_until_a_step_finds_it_empty() {
+        let env = Env::for_tests();
+        let mut data = Data::new(0..SLOTS, &env.config, 7);
+        for key in (0..=KEYS_REMOVED_PER_STEP).map(|n| format!("{{a}}{n}")).chain(["b".to_owned()]) {
+            data.view(0, 0, false).set_string(key.as_bytes(), NewStr::Int(1), Expiry::None);
+        }
+        let mut removal = Removal { pending: [slot_of(b"a")].into_iter().collect(), ..Removal::default() };
+        for (keys_left, is_done) in [(2, false), (1, true)] {
+            removal.step(&env, Gates::default(), &View::default(), &mut data);
+            assert_eq!((data.key_count(), removal.pending.is_empty()), (keys_left, is_done));
+        }
+    }
+}

@@ -252,7 +252,9 @@ fn port(node: &Endpoint, slot: u16, routing: Routing) -> u16 {
     let uses_tls = routing.has(Routing::TLS);
     let (for_clients, port) =
         if uses_tls { (node.client_tls_port, node.tls_port) } else { (node.client_port, node.port) };
-    let core =
-        node.core_endpoints.iter().find(|core| node.core_endpoints_use_tls == uses_tls && core.slots.contains(&slot));
-    core.map_or(if for_clients == 0 { port } else { for_clients }, |core| core.port)
+    let endpoint = node
+        .core_endpoints
+        .iter()
+        .find(|endpoint| node.core_endpoints_use_tls == uses_tls && endpoint.slots.contains(&slot));
+    endpoint.map_or(if for_clients == 0 { port } else { for_clients }, |endpoint| endpoint.port)
 }

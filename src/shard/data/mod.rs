@@ -6,7 +6,6 @@
 
 pub mod background;
 pub mod eviction;
-mod forwarders;
 pub mod fsync_gate;
 mod importing;
 pub mod key_changes;
@@ -39,38 +38,38 @@ use crate::slots::SlotSet;
 use crate::types::{Encodings, hash, list, set, stream, zset};
 
 pub struct Data {
-    pub keyspace: Keyspace,
+    keyspace: Keyspace,
     /// Entries borrowed from other shards while commands that name them run here.
     borrowed: Option<Box<Keyspace>>,
-    pub log: Log,
+    log: Log,
     /// Whether replicas or files need the log. `logs_for_export` says whether a slot migration does.
     logs_for_stream: bool,
     logs_for_export: bool,
-    pub importing: Importing,
+    importing: Importing,
     /// Number of changes to the data, for INFO's `rdb_changes_since_last_save`.
-    pub changes: u64,
+    changes: u64,
     /// The commands that the running command propagates in place of itself.
     propagation: Propagation,
     /// The keys that the running command blocks on.
-    pub blocking: Blocking,
+    blocking: Blocking,
     /// Whether a script called the running command.
-    pub in_script: bool,
+    in_script: bool,
     /// Whether the running script called `redis.set_repl(redis.REPL_NONE)`.
-    pub is_unlogged: bool,
+    is_unlogged: bool,
 
     // From the configuration
-    pub policy: Policy,
-    pub encodings: Encodings,
+    policy: Policy,
+    encodings: Encodings,
     compression: Compression,
     max_bulk_bytes: u64,
 
     // Background work
-    pub unsaved: fsync_gate::Unsaved,
-    pub snapshots: snapshot::Snapshots,
+    unsaved: fsync_gate::Unsaved,
+    snapshots: snapshot::Snapshots,
     load: Option<Box<loading::Load>>,
-    pub own_expiries: own_expiries::OwnExpiries,
-    pub eviction: eviction::Eviction,
-    pub upkeep: background::Upkeep,
+    own_expiries: own_expiries::OwnExpiries,
+    eviction: eviction::Eviction,
+    upkeep: background::Upkeep,
 }
 
 impl Data {

@@ -1,17 +1,8 @@
-use std::sync::{Arc, mpsc};
-
 use super::*;
-use crate::commands::lookup::Commands;
 use crate::keyspace::{Expiry, NewStr};
-use crate::shard::Shared;
 use crate::shard::pipeline::admission::Gates;
-use crate::slots::{SLOTS, SlotMap, slot_of};
+use crate::slots::{SLOTS, slot_of};
 use crate::transaction::locks::{Claims, Mode};
-
-fn env() -> Env {
-    let shared = Arc::new(Shared::new(1, String::new(), mpsc::channel().0));
-    Env::new(0, SlotMap::even(1), shared, Arc::default(), Arc::new(Commands::new()))
-}
 
 fn data_with(keys: &[&str]) -> Data {
     let mut data = Data::new(0..SLOTS, &Config::default(), 7);
@@ -23,7 +14,7 @@ fn data_with(keys: &[&str]) -> Data {
 
 #[test]
 fn imported_keys_are_hidden() {
-    let (env, mut data) = (env(), data_with(&["{a}1", "{a}2", "b"]));
+    let (env, mut data) = (Env::for_tests(), data_with(&["{a}1", "{a}2", "b"]));
     data.set_importing(&env, &Pauses::default(), [slot_of(b"a")].into_iter().collect());
     assert_eq!((data.key_count(), data.visible_keys(0)), (3, 1));
     for _ in 0..20 {
@@ -56,7 +47,7 @@ fn the_log_stays_on_while_the_stream_or_an_export_needs_it() {
 
 #[test]
 fn a_write_is_unsaved_until_its_batch_is_on_disk() {
-    let (env, mut unsaved) = (env(), fsync_gate::Unsaved::default());
+    let (env, mut unsaved) = (Env::for_tests(), fsync_gate::Unsaved::default());
     let (gates, claims) = (Gates { unsaved: true, ..Gates::default() }, Claims::all(Mode::Shared));
     assert!(!unsaved.affects(&env, &claims));
     unsaved.note_any_key(gates);

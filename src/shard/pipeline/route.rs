@@ -92,7 +92,7 @@ impl Shard {
         slot: Option<u16>,
     ) -> Step {
         let is_locked =
-            || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace.hasher());
+            || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace().hasher());
         match locate(&self.env, &self.dispatch, &mut self.metrics.stats.counters, call.id, args, slot) {
             Location::Here if self.gates.locks && is_locked() => self.defer_here(client, call, args),
             Location::Here => self.execute_here(io, client, call, args),

@@ -46,7 +46,7 @@ impl Shard {
         attempt: &mut Attempt,
     ) -> Result<(), Need> {
         // These changes are not the script's, and must not be dropped if it rolls back.
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
         let now_ms = std::mem::replace(&mut self.env.now_ms, attempt.footprint.now_ms);
@@ -187,8 +187,8 @@ impl Shard {
         if let Some(changes) = self.data.take_borrowed_changes() {
             footprint.defer(Effect::BorrowedKeyChanges(changes));
         }
-        if !self.data.keyspace.changes.is_empty() {
-            footprint.defer(Effect::KeyChanges(self.data.keyspace.changes.take()));
+        if !self.data.keyspace().changes.is_empty() {
+            footprint.defer(Effect::KeyChanges(self.data.keyspace_mut().changes.take()));
         }
         if data.tracks && self.env.commands.get(data.id).flags.has(Flags::READONLY) {
             let reader = Reader::new(invocation.client_shard, invocation.origin.socket, invocation.origin.sequence);

@@ -65,7 +65,7 @@ impl Invocation {
 
     /// Takes the log of the enclosing MULTI block, which the script continues.
     pub fn take_block_log(&self, data: &mut Data) -> LogBlock {
-        if self.in_block { data.log.leave_block() } else { LogBlock::default() }
+        if self.in_block { data.log_mut().leave_block() } else { LogBlock::default() }
     }
 }
 

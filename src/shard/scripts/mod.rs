@@ -318,7 +318,7 @@ impl Shard {
         let is_out_of_memory = self.gates.memory_limit
             && self.evictor().make_room_for(Flags::DENYOOM).is_err()
             && !invocation.origin.from_primary;
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
         let mut footprint = self.scripts.new_footprint(&self.env, &mut self.data, invocation, scope, transaction);

@@ -198,7 +198,7 @@ impl Shard {
         }
         match progress {
             Progress::Waits(scope) => {
-                let plan = job.await_locks(&self.env, self.data.keyspace.hasher(), scope);
+                let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), scope);
                 match scope {
                     Scope::WholeNode => _ = self.begin_whole_node(io, plan, Work::Script(job)),
                     Scope::DeclaredKeys => _ = self.begin_transaction(io, plan, Work::Script(job)),

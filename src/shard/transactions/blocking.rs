@@ -115,7 +115,7 @@ impl Shard {
         nanoseconds: u64,
     ) -> Waiter {
         let waiter = self.transactions.blocked.insert(self.env.id, client.socket, block.until_ms);
-        let requests = wait_requests(&self.env, self.data.keyspace.hasher(), waiter, call.database, args, &block);
+        let requests = wait_requests(&self.env, self.data.keyspace().hasher(), waiter, call.database, args, &block);
         for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
             self.notify(io, shard, Notice::Blocked(requests));
         }

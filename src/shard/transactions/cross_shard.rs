@@ -167,7 +167,7 @@ impl Shard {
         if checkout.locked {
             // This is a step of a running block. The block may have written an expired key itself, so the removal must
             // happen there, in the block's log.
-            self.data.keyspace.set_expiry_mode(ExpiryMode::Hidden);
+            self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
             self.hand_out(io, from, None, checkout);
             self.data.reset_expiry_mode(&self.env, &self.pauses);
         } else if checkout.waits {
@@ -193,7 +193,7 @@ impl Shard {
 
     /// Fills a check-out for another shard with the entries of its keys and their tracking clients.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
-        checkout.collect(&mut self.data.keyspace, self.env.now_ms);
+        checkout.collect(self.data.keyspace_mut(), self.env.now_ms);
         if !self.tracking.table().is_empty() {
             self.lend_readers(io, checkout);
         }
@@ -208,7 +208,7 @@ impl Shard {
     }
 
     pub(in crate::shard) fn on_check_in(&mut self, io: &mut ShardIo, mut checkout: Box<CheckOut>) {
-        checkout.put_back(&mut self.data.keyspace);
+        checkout.put_back(self.data.keyspace_mut());
         self.data.unsaved_mut().note_returned(&self.env, self.gates, &checkout.claims);
         if !checkout.changes.is_empty() {
             self.process_returned_changes(io, &checkout);

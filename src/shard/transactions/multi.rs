@@ -171,7 +171,7 @@ impl Shard {
             return send_block(&mut self.batches, &mut self.metrics.stats.counters, io, client, only, watched);
         }
         if self.gates.locks
-            && !is_block_free(&self.env, self.data.keyspace.hasher(), &self.transactions.locks, client, &watched)
+            && !is_block_free(&self.env, self.data.keyspace().hasher(), &self.transactions.locks, client, &watched)
         {
             return self.start_block_transaction(io, client, watched, needs);
         }
@@ -189,7 +189,7 @@ impl Shard {
         if needs == Needs::Everything {
             plan.all(Mode::Exclusive);
         } else if let Some(running) = &client.block.running {
-            plan_block(&self.env, &self.data.keyspace, &mut plan, &running.batch);
+            plan_block(&self.env, self.data.keyspace(), &mut plan, &running.batch);
         }
         // Unwatch after the check-out has been sent, so that each owner still has the versions when it compares them.
         client.block.unwatch_after = watched.clone();
@@ -217,7 +217,7 @@ impl Shard {
                 return self.run_block(io, client, &Verdict::WatchFailed);
             }
             let mut plan = Plan::new(&self.env.slots, client.socket);
-            plan_block(&self.env, &self.data.keyspace, &mut plan, &running.batch);
+            plan_block(&self.env, self.data.keyspace(), &mut plan, &running.batch);
             if plan.involves_other_shards(self.env.id) {
                 plan.mark_locked();
                 (running.is_probing, client.session.modes.in_block) = (true, true);
@@ -266,7 +266,7 @@ impl Shard {
         while running.next < running.batch.requests.len() {
             if running.fetches
                 && running.next >= running.fetched
-                && let Some(plan) = plan_fetch(&self.env, &self.data.keyspace, client, &mut running)
+                && let Some(plan) = plan_fetch(&self.env, self.data.keyspace(), client, &mut running)
             {
                 self.begin_transaction(io, plan, Work::Step { socket: client.socket });
                 client.block.running = Some(running);
@@ -322,7 +322,7 @@ impl Shard {
                 self.clients.reply_error(&mut self.metrics.stats, client, &error);
             }
         }
-        running.log = self.data.log.leave_block();
+        running.log = self.data.log_mut().leave_block();
         mute(client, start);
         // Keys fetched for a step are returned by that step's own transaction.
         if let Some(number) = running.transaction.filter(|_| !running.fetches) {
@@ -366,7 +366,7 @@ impl Shard {
         if let Some(tentative) = tentative {
             revoke_if_lost(&self.env, &self.cluster, &mut self.metrics.stats, client, tentative);
         }
-        self.data.log.enter_block(log);
+        self.data.log_mut().enter_block(log);
         self.batches.recycle(batch);
         if let Some(number) = transaction {
             self.end_transaction(io, number);

@@ -20,7 +20,7 @@ impl Shard {
     pub(super) fn watch(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let mut new = WatchList::default();
         for key in args.iter_from(1) {
-            let hash = self.data.keyspace.hasher().hash(key);
+            let hash = self.data.keyspace().hasher().hash(key);
             let watched = Watched { db: client.session.database, hash, key: key.into(), version: 0, expired: false };
             if !client.block.watched.contains(&watched) {
                 new.insert(watched);
@@ -70,10 +70,10 @@ impl Shard {
     fn watch_here(&mut self, io: &mut ShardIo, keys: &mut [Watched]) {
         for watched in keys.iter_mut() {
             // Remove an expired key before watching it, or its removal would count as a change.
-            let due = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
-            watched.expired = due && self.data.keyspace.has_hash(watched.db, watched.hash);
+            let due = self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
+            watched.expired = due && self.data.keyspace().has_hash(watched.db, watched.hash);
         }
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
         for watched in keys {
@@ -91,8 +91,8 @@ impl Shard {
 
     /// Returns whether a local key is unchanged since it was watched. Expiry in the meantime counts as a change.
     pub(super) fn is_unchanged(&mut self, io: &mut ShardIo, watched: &Watched) -> bool {
-        let gone = self.data.keyspace.remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
-        if !self.data.keyspace.changes.is_empty() {
+        let gone = self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
         (!gone || watched.expired) && self.transactions.watches.is_unchanged(watched)
@@ -102,16 +102,16 @@ impl Shard {
         // First remove watched keys that have expired in either database. Later they would count as changed, as they do
         // in a block, where nothing is removed.
         for hash in [a, b].into_iter().flat_map(|db| self.transactions.watches.in_database(db)) {
-            self.data.keyspace.remove_due_hash(a, hash, self.env.now_ms);
-            self.data.keyspace.remove_due_hash(b, hash, self.env.now_ms);
+            self.data.keyspace_mut().remove_due_hash(a, hash, self.env.now_ms);
+            self.data.keyspace_mut().remove_due_hash(b, hash, self.env.now_ms);
         }
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        self.transactions.touch_watched_keys(&self.data.keyspace, a, Some(b));
-        self.transactions.touch_watched_keys(&self.data.keyspace, b, Some(a));
-        self.data.keyspace.swap_db(a, b);
-        self.data.own_expiries.move_databases(|db| match db {
+        self.transactions.touch_watched_keys(self.data.keyspace(), a, Some(b));
+        self.transactions.touch_watched_keys(self.data.keyspace(), b, Some(a));
+        self.data.keyspace_mut().swap_db(a, b);
+        self.data.own_expiries_mut().move_databases(|db| match db {
             _ if db == a => Some(b),
             _ if db == b => Some(a),
             _ => Some(db),
@@ -133,7 +133,7 @@ fn by_shard(watched: Vec<Watched>, slots: &SlotMap) -> Vec<Vec<Watched>> {
 async fn watch_in_open_slot(call: Rc<Call>, id: CommandId, new: Vec<Watched>) -> Result<Out, Error> {
     let (args, check, mut claims) = (call.args(), call.slot_check(id), Claims::new());
     call.here(|shard, _| {
-        args.iter_from(1).for_each(|key| claims.add(lock_key(shard.data.keyspace.hasher().hash(key)), Mode::Shared));
+        args.iter_from(1).for_each(|key| claims.add(lock_key(shard.data.keyspace().hasher().hash(key)), Mode::Shared));
     });
     call.on_locked(call.slots().shard_of_key(args.get(1)), claims, |shard, _| check(shard)).await??;
     watch_everywhere(call, new).await

@@ -113,8 +113,8 @@ impl Shard {
         }
         self.run_each(batch, |shard, request, args, out| Some(shard.run_request(io, from, request, args, out)));
         if is_block {
-            let block = self.data.log.leave_block();
-            self.data.log.enter_block(block);
+            let block = self.data.log_mut().leave_block();
+            self.data.log_mut().enter_block(block);
         }
     }
 
@@ -154,7 +154,7 @@ impl Shard {
         }
         let pauses = self.gates.paused
             && self.transactions.postponed.must_wait(&self.env, &self.gates, from, std::slice::from_ref(request));
-        let (locks, keyspace) = (&self.transactions.locks, &self.data.keyspace);
+        let (locks, keyspace) = (&self.transactions.locks, self.data.keyspace());
         let is_locked = || !locks.are_free(self.env.commands.get(request.command), args, keyspace.hasher());
         if !(pauses || self.gates.locks && is_locked()) {
             return false;
@@ -177,7 +177,7 @@ impl Shard {
     ) {
         let mut done = batch.responses.len();
         while done < batch.requests.len() && done == batch.responses.len() {
-            let next = prefetch_keys(&self.dispatch, &self.data.keyspace, batch, done);
+            let next = prefetch_keys(&self.dispatch, self.data.keyspace(), batch, done);
             batch.execute_while(done..next, |request, args, out| run(self, request, args, out));
             done = next;
         }
@@ -197,7 +197,7 @@ impl Shard {
             unreachable!("only data commands are sent to other shards");
         };
         let response = self.run_handler(&call, args, out);
-        if !self.data.keyspace.changes.is_empty() {
+        if !self.data.keyspace().changes.is_empty() {
             self.process_request_changes(io, (from, request.origin.socket), request.origin.sequence);
         }
         if call.tracks {

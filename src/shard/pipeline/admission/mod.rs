@@ -156,7 +156,7 @@ impl Shard {
             return self.reject_with_redirect(io, client, id, &error);
         }
         if self.gates.guarded
-            && let Err(error) = self.env.check_node_state(traits, self.data.in_script)
+            && let Err(error) = self.env.check_node_state(traits, self.data.in_script())
         {
             return self.reject(io, client, id, &error);
         }
@@ -200,11 +200,11 @@ impl Shard {
         }
         // As in Redis, a block is checked, and room is made for it, as a whole beforehand. Its log entries may be
         // ordered after other clients' concurrent writes to keys that it does not name.
-        if self.data.log.is_in_block() {
+        if self.data.log().is_in_block() {
             return Ok(());
         }
         if self.gates.guarded && !applied {
-            self.env.check_node_state(CombinedFlags::of(self.env.commands.get(id)), self.data.in_script)?;
+            self.env.check_node_state(CombinedFlags::of(self.env.commands.get(id)), self.data.in_script())?;
         }
         if self.gates.memory_limit { self.evictor().make_room(id) } else { Ok(()) }
     }

@@ -132,7 +132,7 @@ impl Footprint {
     #[inline]
     pub fn leave_log(&mut self, data: &mut Data) {
         data.set_unlogged(false);
-        self.log = data.log.leave_block();
+        self.log = data.log_mut().leave_block();
     }
 
     pub fn defer(&mut self, effect: Effect) {
@@ -275,7 +275,7 @@ impl Shard {
         if invocation.in_block {
             self.data.begin_block(log);
         } else {
-            self.data.log.enter_block(log);
+            self.data.log_mut().enter_block(log);
         }
         // Its keys are marked with log batches that were closed without its writes.
         if footprint.was_suspended && footprint.wrote {
