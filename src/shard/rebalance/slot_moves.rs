@@ -16,6 +16,7 @@ use crate::transaction::watch::{MovedVersions, Watched};
 /// Maximum transfers (usually segments of about 80 keys) that leave one shard per step: a stall of a few milliseconds.
 /// A slot always moves whole, even if it needs more.
 pub(super) const TRANSFERS_PER_STEP: usize = 4 * 1024;
+
 /// The change that is made while the node is quiesced.
 #[derive(Clone)]
 pub(super) enum Step {
@@ -50,11 +51,11 @@ pub(super) enum Phase {
 pub struct SlotMoves {
     phase: Phase,
     /// Number of running command tasks. `routed_calls` counts those that depend on the current slot map.
-    pub(in crate::shard) calls: usize,
-    pub(in crate::shard) routed_calls: usize,
+    calls: usize,
+    routed_calls: usize,
     /// Clients that stopped blocking during the move. Like `unwatched`, reported to the keys' owners afterwards.
-    pub(in crate::shard) unblocked: Vec<Waiter>,
-    pub(in crate::shard) unwatched: Vec<Watched>,
+    unblocked: Vec<Waiter>,
+    unwatched: Vec<Watched>,
 }
 
 impl SlotMoves {
@@ -64,8 +65,36 @@ impl SlotMoves {
     }
 
     /// Returns whether notices to key owners must wait, because keys are in transit.
-    pub(in crate::shard) fn postpones_notices(&self) -> bool {
+    pub fn postpones_notices(&self) -> bool {
         self.phase == Phase::Moving
+    }
+
+    /// Remembers a client that stopped blocking, until the keys' owners can be notified.
+    pub fn postpone_unblocked(&mut self, waiter: Waiter) {
+        self.unblocked.push(waiter);
+    }
+
+    /// Remembers keys that a client stopped watching, until their owners can be notified.
+    pub fn postpone_unwatched(&mut self, watched: impl IntoIterator<Item = Watched>) {
+        self.unwatched.extend(watched);
+    }
+
+    /// Counts a command task. No shard joins the node while any runs.
+    pub fn begin_call(&mut self) {
+        self.calls += 1;
+    }
+
+    pub fn end_call(&mut self) {
+        self.calls -= 1;
+    }
+
+    /// Counts a command task that depends on the current slot map. No slot moves while any runs.
+    pub fn begin_routed_call(&mut self) {
+        self.routed_calls += 1;
+    }
+
+    pub fn end_routed_call(&mut self) {
+        self.routed_calls -= 1;
     }
 }
 

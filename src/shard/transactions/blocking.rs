@@ -183,7 +183,7 @@ impl Shard {
         }
         self.transactions.blocked.remove(waiter, blocked.until_ms);
         if self.slot_moves.postpones_notices() {
-            self.slot_moves.unblocked.push(waiter);
+            self.slot_moves.postpone_unblocked(waiter);
             return Some(blocked);
         }
         let args = blocked.args.args();

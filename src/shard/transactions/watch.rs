@@ -56,7 +56,7 @@ impl Shard {
             return;
         }
         if self.slot_moves.postpones_notices() {
-            return self.slot_moves.unwatched.extend(watched);
+            return self.slot_moves.postpone_unwatched(watched);
         }
         let parts = by_shard(watched, &self.env.slots);
         for (shard, part) in parts.into_iter().enumerate().filter(|(_, part)| !part.is_empty()) {

@@ -110,7 +110,9 @@ impl TaskCall {
         outcome: &Result<Out, Error>,
         started: u64,
     ) -> u64 {
-        slot_moves.routed_calls -= usize::from(self.is_routed.get());
+        if self.is_routed.get() {
+            slot_moves.end_routed_call();
+        }
         let nanoseconds = metrics.nanoseconds_since(started);
         let result = if outcome.is_ok() { CallResult::Ok } else { CallResult::Failed };
         metrics.stats.record_call(id.index(), nanoseconds, result);
@@ -137,7 +139,9 @@ impl TaskCall {
     /// Returns the slot map, which stays valid until the call ends.
     pub fn slots(&self) -> SlotMap {
         self.here(|shard, _| {
-            shard.slot_moves.routed_calls += usize::from(!self.is_routed.replace(true));
+            if !self.is_routed.replace(true) {
+                shard.slot_moves.begin_routed_call();
+            }
             shard.env.slots.clone()
         })
     }
@@ -311,7 +315,7 @@ impl Shard {
             "a task's reply would overtake pending replies from other shards"
         );
         client.paused_by.add(PauseReason::TASK);
-        self.slot_moves.calls += 1;
+        self.slot_moves.begin_call();
         let call = Rc::new(TaskCall {
             core,
             args: args.to_owned(),
@@ -349,7 +353,7 @@ impl Shard {
         outcome: Result<Out, Error>,
         started: u64,
     ) {
-        self.slot_moves.calls -= 1;
+        self.slot_moves.end_call();
         let nanoseconds = call.record(&mut self.slot_moves, &mut self.metrics, id, &outcome, started);
         self.with_connection(call.socket, |shard, connection| {
             let client = &mut connection.client;
