@@ -1,4 +1,4 @@
-//! Dispatches the `Control` requests that shards send to the control executor.
+//! Dispatches the `ControlRequest` requests that shards send to the control executor.
 
 use super::ControlExecutor;
 use super::persistence::Failure;
@@ -7,26 +7,26 @@ use super::replication::replica::late_reads::DelayedRequester;
 use super::replication::replica::link::Event as LinkEvent;
 use crate::commands::Error;
 use crate::runtime;
-use crate::shard::control::{Control, Durability};
+use crate::shard::control::{ControlRequest, Durability};
 use crate::shard::orders::Order;
 use crate::shard::rebalance::slot_moves::Obstacle;
 use crate::shard::{Message, ShardIo};
 
 impl ControlExecutor {
-    pub(super) fn on_control(&mut self, io: &mut ShardIo, control: Control) {
+    pub(super) fn on_control(&mut self, io: &mut ShardIo, control: ControlRequest) {
         match control {
-            Control::Cluster(control) => self.on_cluster_control(io, control),
-            Control::Migration(report) => self.on_migration_report(io, report),
-            Control::Status(answer) => answer.send(io, self.status()),
-            Control::ResetStats(answer) => {
+            ControlRequest::Cluster(control) => self.on_cluster_control(io, control),
+            ControlRequest::Migration(report) => self.on_migration_report(io, report),
+            ControlRequest::Status(answer) => answer.send(io, self.status()),
+            ControlRequest::ResetStats(answer) => {
                 self.reset_stats();
                 answer.send(io, ());
             }
-            Control::Configure { config, answer } => {
+            ControlRequest::Configure { config, answer } => {
                 self.set_config(io, config);
                 answer.send(io, ());
             }
-            Control::Kill { clients, answer } => {
+            ControlRequest::Kill { clients, answer } => {
                 let replicas = self.primary.kill(&clients);
                 self.run_primary_actions(io);
                 let kills_upstream = self.replica.is_among(&clients);
@@ -36,114 +36,114 @@ impl ControlExecutor {
                 }
                 answer.send(io, replicas + usize::from(kills_upstream));
             }
-            Control::ShutDown { how, answer } => self.shut_down(io, how, Some(answer)),
-            Control::Save { order, answer } => self.on_save(io, order, answer),
-            Control::SaveNow { reloads, answer } => self.save_now(io, reloads, answer),
-            Control::FlushedAll { changes, answer } => self.save_after_flushall(io, changes, answer),
-            Control::SyncLog { number, answer } => {
+            ControlRequest::ShutDown { how, answer } => self.shut_down(io, how, Some(answer)),
+            ControlRequest::Save { order, answer } => self.on_save(io, order, answer),
+            ControlRequest::SaveNow { reloads, answer } => self.save_now(io, reloads, answer),
+            ControlRequest::FlushedAll { changes, answer } => self.save_after_flushall(io, changes, answer),
+            ControlRequest::SyncLog { number, answer } => {
                 self.files.await_sync(number, answer);
                 self.pump_aof(io);
             }
-            Control::MayLog { dir, answer } => {
+            ControlRequest::MayLog { dir, answer } => {
                 let result = self.files.prepare_log(&self.env.config, &dir);
                 answer.send(io, result);
             }
-            Control::AbortShutdown(answer) => {
+            ControlRequest::AbortShutdown(answer) => {
                 let aborted = self.abort_shutdown(io);
                 answer.send(io, aborted);
             }
-            Control::Sentinel { answer, .. } => answer.send(io, Err(Error::text("ERR This is no Sentinel."))),
-            Control::Wait { who, replicas, place, target, timeout_ms } => {
+            ControlRequest::Sentinel { answer, .. } => answer.send(io, Err(Error::text("ERR This is no Sentinel."))),
+            ControlRequest::Wait { who, replicas, place, target, timeout_ms } => {
                 let number = self.wait_for(io, Some(replicas), place, target, timeout_ms, Waiting::Client(who));
                 io.post(who.shard, Message::order(Order::WaitBegun { who, number }));
             }
-            Control::WaitOver(wait) => self.cancel_wait(io, wait),
-            Control::CountAcknowledged { target, answer } => {
+            ControlRequest::WaitOver(wait) => self.cancel_wait(io, wait),
+            ControlRequest::CountAcknowledged { target, answer } => {
                 // Waiting for zero replicas returns the current count at once.
                 self.wait_for(io, Some(0), Durability::Memory, target, 0, Waiting::Count(answer));
             }
-            Control::FailOver { request, answer } => {
+            ControlRequest::FailOver { request, answer } => {
                 let result = self.primary.fail_over(request);
                 self.run_primary_actions(io);
                 answer.send(io, result);
             }
-            Control::BeginRoleChange { target, answer } => {
+            ControlRequest::BeginRoleChange { target, answer } => {
                 if self.cluster.is_none() && self.roles.target(&self.replica) == target.as_ref() {
                     self.replica.obey_choice_of_primary();
                 }
                 self.begin_change(io, target, answer);
             }
-            Control::TakeRole { target, number, answer } => {
+            ControlRequest::TakeRole { target, number, answer } => {
                 if self.cluster.as_ref().is_none_or(|cluster| cluster.machine.has_chosen_primary()) {
                     self.replica.obey_choice_of_primary();
                 }
                 self.change_role(io, target, number);
                 answer.send(io, ());
             }
-            Control::EndRoleChange(answer) => {
+            ControlRequest::EndRoleChange(answer) => {
                 self.end_change(io);
                 answer.send(io, ());
             }
-            Control::RoleChanged => match &mut self.cluster {
+            ControlRequest::RoleChanged => match &mut self.cluster {
                 Some(cluster) => cluster.role_changed(),
                 None => self.primary.end_hold(io, &mut self.barriers),
             },
-            Control::BarrierPassed { number } => {
+            ControlRequest::BarrierPassed { number } => {
                 if let Some(after) = self.barriers.finish() {
                     after(self, io, number);
                 }
                 self.barriers.start_next(io);
             }
-            Control::PauseStream(answer) => {
+            ControlRequest::PauseStream(answer) => {
                 let is_loading = self.files.is_restoring() || self.migrations.is_importing();
                 answer.send(io, if is_loading { Some(Obstacle::Loading) } else { self.replica.pause_for_slot_move() });
             }
-            Control::SlotsMoved { slots, answer } => {
+            ControlRequest::SlotsMoved { slots, answer } => {
                 self.replica.set_slot_map(&slots);
                 if let Some(cluster) = &mut self.cluster {
                     cluster.announce_shard_endpoints(&self.env.config, &slots);
                 }
                 answer.send(io, ());
             }
-            Control::AddShards { links, slots, cpus, answer } => {
+            ControlRequest::AddShards { links, slots, cpus, answer } => {
                 io.add_links(links);
                 self.replica.set_slot_map(&slots);
                 cpus.inspect(|cpus| runtime::bind_to(cpus));
                 answer.send(io, ());
             }
-            Control::ResumeStream(answer) => {
+            ControlRequest::ResumeStream(answer) => {
                 self.replica.resume_after_slot_move();
                 self.catch_up(io);
                 self.late_reads.delay(io, DelayedRequester::SlotMove(answer));
             }
-            Control::LateReads { shard } => self.late_reads.delay(io, DelayedRequester::Reads(shard)),
-            Control::Applied => {
+            ControlRequest::LateReads { shard } => self.late_reads.delay(io, DelayedRequester::Reads(shard)),
+            ControlRequest::Applied => {
                 self.replica.applier.applied_alone();
                 self.on_applied(io);
             }
-            Control::ApplyFailed { command, error } => {
+            ControlRequest::ApplyFailed { command, error } => {
                 self.files.on_replay_error(&self.env.config, "a script or a command over several shards", &error);
                 self.replica.applier.failed(&error, &command);
             }
-            Control::SnapshotFailed { id, error } if self.files.is_saving_snapshot(id) => {
+            ControlRequest::SnapshotFailed { id, error } if self.files.is_saving_snapshot(id) => {
                 self.finish_save(io, Err(Failure::Broken(error)))
             }
-            Control::SnapshotFailed { id, error } => {
+            ControlRequest::SnapshotFailed { id, error } => {
                 if let Some(over) = self.primary.abort_snapshot(io, id, Some(error)) {
                     self.drive_primary(io, over);
                 }
             }
-            Control::SentinelsFound(are_there) => self.replica.on_watchers_found(are_there),
-            Control::KeysCounted { id, keys, expired } => {
+            ControlRequest::SentinelsFound(are_there) => self.replica.on_watchers_found(are_there),
+            ControlRequest::KeysCounted { id, keys, expired } => {
                 if self.replica.on_keys_counted(id, keys, expired) {
                     self.sync_decide(io);
                 }
             }
-            Control::ParcelLoaded { id, bytes, result } if self.files.is_restore(id) => {
+            ControlRequest::ParcelLoaded { id, bytes, result } if self.files.is_restore(id) => {
                 self.files.on_parcel_loaded(bytes, &result);
                 self.continue_restore(io);
             }
-            Control::ParcelLoaded { id, bytes, result } => {
+            ControlRequest::ParcelLoaded { id, bytes, result } => {
                 let step = self.replica.on_parcel_loaded(io, &mut self.barriers, id, bytes, result);
                 self.end_sync_if_failed(io, step);
             }

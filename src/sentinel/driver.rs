@@ -24,7 +24,7 @@ use crate::observe::daemon::{Signals, with_default_signals};
 use crate::resp::reply::{self, MAX_REPLY_BYTES};
 use crate::resp::{Out, OwnedArgs, Proto, Writer};
 use crate::runtime::{Core, Event as SocketEvent, ExecutorId, Service, SocketId};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 use crate::types::byte_text;
@@ -381,24 +381,24 @@ impl Watcher {
 
     // Requests from the client-facing shard, and signals
 
-    fn on_control(&mut self, io: &mut ShardIo, control: Control) {
+    fn on_control(&mut self, io: &mut ShardIo, control: ControlRequest) {
         match control {
-            Control::Sentinel { args, proto, answer } => {
+            ControlRequest::Sentinel { args, proto, answer } => {
                 let reply = self.command(&args, proto);
                 answer.send(io, reply);
                 self.run_actions(io);
             }
-            Control::Configure { config, answer } => {
+            ControlRequest::Configure { config, answer } => {
                 self.machine.identity.requirepass =
                     config.requirepass.is_set().then(|| byte_text::encode(config.requirepass.expose()));
                 self.config = config;
                 answer.send(io, ());
             }
-            Control::Status(answer) => answer.send(io, Default::default()),
-            Control::ResetStats(answer) => answer.send(io, ()),
-            Control::Kill { answer, .. } => answer.send(io, 0),
-            Control::ShutDown { .. } => self.end_process(io),
-            Control::AbortShutdown(answer) => answer.send(io, false),
+            ControlRequest::Status(answer) => answer.send(io, Default::default()),
+            ControlRequest::ResetStats(answer) => answer.send(io, ()),
+            ControlRequest::Kill { answer, .. } => answer.send(io, 0),
+            ControlRequest::ShutDown { .. } => self.end_process(io),
+            ControlRequest::AbortShutdown(answer) => answer.send(io, false),
             _ => error!("Sentinel received a request that only data nodes handle."),
         }
     }

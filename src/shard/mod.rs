@@ -25,7 +25,6 @@ mod clients;
 pub mod cluster;
 mod data;
 mod env;
-mod forwarders;
 pub mod limits;
 pub mod mesh;
 pub mod pipeline;

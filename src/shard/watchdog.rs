@@ -6,7 +6,7 @@ use std::rc::Rc;
 use tracing::warn;
 
 use super::Shard;
-use super::control::Control;
+use super::control::ControlRequest;
 use super::mesh::tasks::{ask_control, on_all};
 use crate::observe::daemon::Supervisor;
 use crate::runtime::Core;
@@ -16,7 +16,7 @@ const FEEDS_PER_TIMEOUT: u32 = 4;
 pub async fn feed(core: Rc<Core<Shard>>) {
     let supervisor = Supervisor::detect(core.with(|shard, _| shard.env.config.supervised));
     let Some(timeout) = supervisor.watchdog() else { return };
-    while ask_control(&core, Control::Status).await.is_some() {
+    while ask_control(&core, ControlRequest::Status).await.is_some() {
         on_all(&core, |_, _| ()).await;
         if let Err(error) = supervisor.alive() {
             warn!("{error}");

@@ -320,7 +320,7 @@ fn presence<'a>(env: &Env, data: &mut Data, slot: u16, uses: impl Iterator<Item 
     presence
 }
 
-impl tasks::Call {
+impl tasks::TaskCall {
     /// Returns a redirection if one applies, and otherwise `refusal`. A node that has just become a replica thus
     /// answers MOVED, not READONLY.
     pub fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {

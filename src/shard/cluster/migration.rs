@@ -16,10 +16,10 @@ use crate::resp::{Args, Out, OwnedArgs, Proto};
 use crate::runtime::{Core, REPLICATION};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::data::eviction::is_memory_full;
 use crate::shard::mesh::backpressure;
-use crate::shard::mesh::tasks::{Answer, Call, SHUTTING_DOWN, ask_control};
+use crate::shard::mesh::tasks::{Answer, SHUTTING_DOWN, TaskCall, ask_control};
 use crate::shard::role::Role;
 use crate::shard::{Hold, Shard, ShardIo, send_to_control};
 use crate::slots::SlotSet;
@@ -76,17 +76,18 @@ pub enum Report {
 }
 
 /// Forwards a command to the migration driver.
-pub async fn command(call: Rc<Call>, name: &'static str) -> Result<Out, Error> {
+pub async fn command(call: Rc<TaskCall>, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.env.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
     let (args, proto) = (Box::new(call.args().to_owned()), call.proto);
-    let asked = ask_control(&call.core, |answer| Control::Migration(Report::Command { name, args, proto, answer }));
+    let asked =
+        ask_control(&call.core, |answer| ControlRequest::Migration(Report::Command { name, args, proto, answer }));
     asked.await.ok_or(SHUTTING_DOWN)?
 }
 
 /// TRIMSLOTS, which a Redis primary sends to make its replicas remove the keys of slots.
-pub async fn trim_slots(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn trim_slots(call: Rc<TaskCall>) -> Result<Out, Error> {
     let slots = requests::trim_slots(&call.args())?;
     call.here(|shard, _| {
         let is_served = |slot: &u16| shard.cluster.topology().owner(*slot) == Some(crate::slots::Topology::MYSELF);
@@ -213,7 +214,7 @@ type Delayed = (Box<Batch>, Option<Instant>);
 fn report(core: &Rc<Core<Shard>>, report: Report) {
     core.with(|shard, io| {
         shard.close_log(io);
-        send_to_control(io, Control::Migration(report));
+        send_to_control(io, ControlRequest::Migration(report));
     });
 }
 

@@ -19,7 +19,7 @@ use super::route::View;
 use crate::cluster::Publication;
 use crate::pubsub::Kind;
 use crate::runtime::REPLICATION;
-use crate::shard::control::{ClusterControl, Control};
+use crate::shard::control::{ClusterControl, ControlRequest};
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, MAX_BUS_MESSAGES_IN_FLIGHT, UNDELIVERED_BUS_BYTES};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Notice, Shard, ShardIo, send_to_control};
@@ -91,7 +91,7 @@ impl ClusterPart {
     pub fn post_to_bus(&mut self, io: &mut ShardIo) {
         if !self.outgoing.messages.is_empty() {
             let messages = std::mem::take(&mut self.outgoing).messages;
-            send_to_control(io, Control::Cluster(ClusterControl::Publish(messages)));
+            send_to_control(io, ControlRequest::Cluster(ClusterControl::Publish(messages)));
         }
     }
 

@@ -28,7 +28,7 @@ use crate::runtime::task::Sender;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::limits::KEYS_REMOVED_PER_STEP;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_task};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_task};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
 use crate::shard::transactions::Waiter;
@@ -166,7 +166,7 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
 }
 
 /// Waits until no removal of `slot` is in progress. The caller must hold no locks.
-pub async fn await_removal(call: &Call, slot: u16) {
+pub async fn await_removal(call: &TaskCall, slot: u16) {
     let is_pending = move |shard: &mut Shard, _: &mut ShardIo| shard.cluster.removal.pending.contains(slot);
     if call.on(call.slots().shard_of(slot), is_pending).await == Some(true) {
         drop_slots(&call.core, SlotSet::default()).await;
@@ -175,7 +175,7 @@ pub async fn await_removal(call: &Call, slot: u16) {
 
 /// `CLUSTER FLUSHSLOT slot [SYNC|ASYNC]`. It is atomic like FLUSHDB. Large values are freed in the background in both
 /// modes.
-pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let slot = options::slot(args.get(2))?;
     if args.len() > 4 || args.len() == 4 && !args.is(3, "sync") && !args.is(3, "async") {
@@ -184,7 +184,7 @@ pub async fn flush_slot(call: Rc<Call>) -> Result<Out, Error> {
     flush(&call, slot).await
 }
 
-pub(super) async fn flush(call: &Call, slot: u16) -> Result<Out, Error> {
+pub(super) async fn flush(call: &TaskCall, slot: u16) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
     let (owner, author) = (call.slots().shard_of(slot), call.sender);
     let step = move |shard: &mut Shard, io: &mut ShardIo| {

@@ -4,7 +4,7 @@
 use super::Data;
 use crate::cluster::migration::Note;
 use crate::shard::clients::pauses::Pauses;
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::migration::Report;
 use crate::shard::{Env, Hold, ShardIo, send_to_control};
 use crate::slots::SlotSet;
@@ -33,7 +33,7 @@ impl Importing {
     /// Fails all imports, after a command has emptied a database or an importing slot.
     pub fn fail_all(&self, io: &mut ShardIo) {
         if self.slots.is_some() {
-            send_to_control(io, Control::Migration(Report::Flushed));
+            send_to_control(io, ControlRequest::Migration(Report::Flushed));
         }
     }
 }

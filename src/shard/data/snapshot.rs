@@ -26,7 +26,7 @@ use crate::rdb::frame::{Contents, FrameEncoder};
 use crate::rdb::{Compression, SplitMode};
 use crate::runtime::task::{Receiver, Sender};
 use crate::runtime::{Core, REPLICATION};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
@@ -279,7 +279,7 @@ impl Data {
              Replicas will request a new one; raise the limit if they receive snapshots slowly."
         );
         self.abort_snapshot(env, counters, id);
-        send_to_control(io, Control::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
+        send_to_control(io, ControlRequest::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
     }
 }
 

@@ -11,7 +11,7 @@ use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::runtime::REPLICATION;
 use crate::session::table::ClientTable;
-use crate::shard::mesh::tasks::Call;
+use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::SlotSet;
@@ -77,12 +77,12 @@ impl Data {
     }
 
     /// Logs a command that a task has executed.
-    pub fn log_call(&mut self, gates: Gates, clients: &mut ClientTable, call: &Call) {
+    pub fn log_call(&mut self, gates: Gates, clients: &mut ClientTable, call: &TaskCall) {
         self.log_for_call(clients, call, |data| data.log_command(gates, call.database, &call.args()));
     }
 
     /// Runs `enter` to log what a task propagates, as part of the enclosing block or script if there is one.
-    pub fn log_for_call(&mut self, clients: &mut ClientTable, call: &Call, enter: impl FnOnce(&mut Data)) {
+    pub fn log_for_call(&mut self, clients: &mut ClientTable, call: &TaskCall, enter: impl FnOnce(&mut Data)) {
         if !self.log.is_on() {
             return;
         }

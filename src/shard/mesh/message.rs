@@ -21,7 +21,7 @@ use crate::resp::{Out, OwnedArgs};
 use crate::runtime::{Detached, ExecutorId, REPLICATION, SocketId};
 use crate::session::batch::Batch;
 use crate::shard::cluster::BusMessages;
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::acl::client_line;
 use crate::shard::push::pubsub::Publications;
@@ -80,7 +80,7 @@ pub enum Message {
     /// To the control executor: a part of a snapshot.
     Chunk(Box<Chunk>),
     /// To the control executor: any other request or report.
-    Control(Box<Control>),
+    Control(Box<ControlRequest>),
     /// From the control executor: an instruction for a shard.
     Order(Box<Order>),
     /// From the control executor to the first shard: RESP commands from the primary's stream that involve several
@@ -94,7 +94,7 @@ pub enum Message {
 const _: () = assert!(size_of::<Message>() <= 32);
 
 /// Sends a request or a report to the control executor.
-pub fn send_to_control(io: &mut ShardIo, request: Control) {
+pub fn send_to_control(io: &mut ShardIo, request: ControlRequest) {
     io.post(REPLICATION, Message::Control(Box::new(request)));
 }
 

@@ -22,7 +22,7 @@ use crate::config::{Config, PrimaryAddress};
 use crate::observe::hotkeys::HotKeys;
 use crate::pubsub::{Change, Kind};
 use crate::runtime::{Core, Executors, Links, Members};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::limits::THREAD_POLL;
 use crate::shard::mesh::tasks::{ask, ask_control};
 use crate::shard::role::Role;
@@ -97,7 +97,7 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     let slots = core.with(|shard, _| shard.env.slots.with_shard_count(pending.shards()));
     let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = pending;
     // The answer arrives after all orders that the control executor sent only to the old shards.
-    ask_control(core, |answer| Control::AddShards { links, slots: slots.copy(), cpus, answer }).await;
+    ask_control(core, |answer| ControlRequest::AddShards { links, slots: slots.copy(), cpus, answer }).await;
     // The new shards would miss the order to stop.
     if core.with(|shard, _| shard.env.shared.stopping.load(Ordering::SeqCst)) {
         return;

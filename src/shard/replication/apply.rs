@@ -8,7 +8,7 @@ use crate::resp::Out;
 use crate::runtime::SocketId;
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl Applier {
             let command =
                 client.traffic.last_command.map_or_else(String::new, |id| env.commands.full_name(id).to_owned());
             let error = error.to_vec();
-            send_to_control(io, Control::ApplyFailed { command, error });
+            send_to_control(io, ControlRequest::ApplyFailed { command, error });
         }
         client.output.ready.clear();
         // This runs again when the client finishes, because its last wait ends by resuming it.
@@ -43,7 +43,7 @@ impl Applier {
             && input.bytes.is_empty()
             && input.parser.is_idle();
         if idle && std::mem::take(&mut self.is_busy) {
-            send_to_control(io, Control::Applied);
+            send_to_control(io, ControlRequest::Applied);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::{Core, SocketId};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::limits::BUSY_RETRY;
 use crate::shard::mesh::tasks::on_all;
 use crate::shard::orders::CutStats;
@@ -74,7 +74,7 @@ pub(super) fn pass(env: &Env, work: BarrierWork) {
         let Some(lock) = locked else { return };
         let number = run_at_barrier(&core, move |shard, io| shard.at_barrier(io, &work)).await;
         core.with(|shard, io| {
-            send_to_control(io, Control::BarrierPassed { number });
+            send_to_control(io, ControlRequest::BarrierPassed { number });
             if let Ok(lock) = lock {
                 shard.end_transaction(io, lock);
             }

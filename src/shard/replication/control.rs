@@ -99,7 +99,7 @@ pub enum ClusterControl {
     Publish(Vec<Publication>),
 }
 
-pub enum Control {
+pub enum ControlRequest {
     /// Only in cluster mode.
     Cluster(ClusterControl),
     /// A report about an atomic slot migration.

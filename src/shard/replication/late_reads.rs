@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use crate::runtime::{self, REPLICATION, SocketId};
 use crate::session::client::{Client, PauseReason};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ impl LateReads {
 
     fn ask_for_stream(&mut self, env: &Env, io: &mut ShardIo) {
         self.asked_now = true;
-        send_to_control(io, Control::LateReads { shard: env.id });
+        send_to_control(io, ControlRequest::LateReads { shard: env.id });
     }
 
     /// Returns the clients that the control executor's answer releases, and asks again for those that came later.

@@ -10,7 +10,7 @@ use crate::config::PrimaryAddress;
 use crate::pubsub::{Kind, SENTINEL_CHANNEL};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::cluster::BusMessages;
-use crate::shard::control::{Acknowledged, ClusterControl, Control};
+use crate::shard::control::{Acknowledged, ClusterControl, ControlRequest};
 use crate::shard::data::Data;
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
@@ -135,12 +135,12 @@ impl Shard {
             }
             Order::FindUsedSlots => {
                 let used = self.data.used_slots();
-                send_to_control(io, Control::Cluster(ClusterControl::UsedSlots(used)));
+                send_to_control(io, ControlRequest::Cluster(ClusterControl::UsedSlots(used)));
             }
             Order::Migration(order) => self.on_migration_order(order),
             Order::Topology(topology) => {
                 self.take_topology(io, topology);
-                send_to_control(io, Control::Cluster(ClusterControl::TopologyApplied));
+                send_to_control(io, ControlRequest::Cluster(ClusterControl::TopologyApplied));
             }
             Order::DropSlots(slots) => self.begin_removal(io, &slots),
             Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
@@ -152,12 +152,12 @@ impl Shard {
             Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),
             Order::LookForSentinels => {
                 let sentinels = self.pubsub.registry().subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
-                send_to_control(io, Control::SentinelsFound(sentinels > 0));
+                send_to_control(io, ControlRequest::SentinelsFound(sentinels > 0));
             }
             Order::CountKeys { id } => {
                 let keys = self.data.key_count();
                 let expired = self.data.keyspace().estimate_due(crate::base::clock::unix_ms());
-                send_to_control(io, Control::KeysCounted { id, keys, expired });
+                send_to_control(io, ControlRequest::KeysCounted { id, keys, expired });
             }
             Order::Load { id, parcel } => self.data.on_parcel(&self.env, &mut self.scripts, io, id, &parcel),
         }

@@ -10,8 +10,8 @@ use crate::config::PrimaryAddress;
 use crate::runtime::{Core, SocketId};
 use crate::session::table::ClientTable;
 use crate::shard::barrier::{lock_all, run_at_barrier};
-use crate::shard::control::Control;
-use crate::shard::mesh::tasks::{Call, ask_control};
+use crate::shard::control::ControlRequest;
+use crate::shard::mesh::tasks::{TaskCall, ask_control};
 use crate::shard::server::reconfigure;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
@@ -19,7 +19,7 @@ const WITH_KEYS: Error =
     Error::text("ERR the role of the node cannot change in a transaction that also has commands over keys");
 
 /// Runs REPLICAOF. Returns whether anything changed.
-pub async fn replica_of(call: &Call, target: Option<PrimaryAddress>) -> Result<bool, Error> {
+pub async fn replica_of(call: &TaskCall, target: Option<PrimaryAddress>) -> Result<bool, Error> {
     if call.here(|shard, _| holds_locks(&mut shard.clients, call.socket)) {
         // It would wait for its own locks.
         return Err(WITH_KEYS);
@@ -30,18 +30,18 @@ pub async fn replica_of(call: &Call, target: Option<PrimaryAddress>) -> Result<b
 /// Makes the node a replica of `target`, or a primary if `target` is `None`. Returns whether anything changed.
 pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>) -> bool {
     let wanted = target.clone();
-    let begun = ask_control(core, |answer| Control::BeginRoleChange { target: wanted, answer });
+    let begun = ask_control(core, |answer| ControlRequest::BeginRoleChange { target: wanted, answer });
     let Some(Some(logs)) = begun.await else { return false };
     let Some(lock) = lock_all(core).await else { return false };
     let (role, primary) = (target.clone(), target.clone());
     let take = move |shard: &mut Shard, io: &mut ShardIo| shard.take_role(io, role.as_ref(), logs);
     let number = run_at_barrier(core, take).await;
-    let done = ask_control(core, |answer| Control::TakeRole { target, number, answer });
+    let done = ask_control(core, |answer| ControlRequest::TakeRole { target, number, answer });
     done.await;
     core.with(|shard, io| shard.end_transaction(io, lock));
     // Done after unlocking, so that keys do not stay locked while this waits for another configuration change.
     reconfigure::set_primary(core, primary).await;
-    ask_control(core, Control::EndRoleChange).await;
+    ask_control(core, ControlRequest::EndRoleChange).await;
     true
 }
 
@@ -54,7 +54,7 @@ pub(super) fn start(env: &Env, target: Option<PrimaryAddress>, reports: bool) {
     tasks.spawn(async move {
         change_role(&core, target).await;
         if reports {
-            core.with(|_, io| send_to_control(io, Control::RoleChanged));
+            core.with(|_, io| send_to_control(io, ControlRequest::RoleChanged));
         }
     });
 }

@@ -10,7 +10,7 @@ use crate::commands::{Error, Flags, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::Shard;
-use crate::shard::mesh::tasks::{Call, build_reply};
+use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::transactions::busy::ScriptKind;
 use crate::transaction::locks::Mode;
 
@@ -43,7 +43,7 @@ impl Shard {
 
 /// Changes the function libraries under the whole-node lock, so that the change is entirely before or after any
 /// snapshot cut or other change.
-async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+async fn change_libraries(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     call.make_room(id)?;
     let lock = call.lock_all(Mode::Exclusive).await?;
     let reply = call.here(|shard, _| {
@@ -58,7 +58,7 @@ async fn change_libraries(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 
 /// For CLIENT PAUSE: waits until running scripts that may write have ended, or until the pause would be over. Fails
 /// with BUSY if a script takes too long.
-pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
+pub async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Outcome {
     while call.here(|shard, _| shard.env.now_ms) < until_ms {
         let found = call.on_all(|shard, _| {
             shard
@@ -78,7 +78,7 @@ pub async fn await_writing_scripts(call: &Call, until_ms: u64) -> Outcome {
 }
 
 /// Kills all long-running scripts of one kind that have not written. Replies OK if there was one.
-async fn kill(call: Rc<Call>, kind: ScriptKind) -> Result<Out, Error> {
+async fn kill(call: Rc<TaskCall>, kind: ScriptKind) -> Result<Out, Error> {
     let outcomes = call.on_all(move |shard, io| {
         let outcomes: Vec<Outcome> =
             shard.scripts.pending.long_running().map(|(status, _)| status.kill(kind)).collect();
@@ -93,7 +93,7 @@ async fn kill(call: Rc<Call>, kind: ScriptKind) -> Result<Out, Error> {
 }
 
 /// Runs FUNCTION STATS, reporting the longest-running function.
-async fn stats(call: Rc<Call>) -> Result<Out, Error> {
+async fn stats(call: Rc<TaskCall>) -> Result<Out, Error> {
     let longest = call.on_all(|shard, _| {
         let functions = shard.scripts.pending.long_running().filter(|(status, _)| status.kind == ScriptKind::Function);
         functions.max_by_key(|(_, running)| *running).map(|(status, running)| (status.args.clone(), running))

@@ -304,8 +304,13 @@ fn answers_at_once(server: Server) -> bool {
 pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, attempt: &mut Attempt, id: CommandId) {
     let (mut call, footprint) = (attempt.run.call(), &mut attempt.footprint);
     let origin = Origin { database: footprint.database as u16, proto: call.proto, ..invocation.origin };
-    let task =
-        Rc::new(tasks::Call::of_script(core.clone(), &call.args, invocation.client_shard, origin, footprint.now_ms));
+    let task = Rc::new(tasks::TaskCall::of_script(
+        core.clone(),
+        &call.args,
+        invocation.client_shard,
+        origin,
+        footprint.now_ms,
+    ));
     let started = clock::ticks();
     let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(NOT_ALLOWED));
     if call.replicates

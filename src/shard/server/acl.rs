@@ -21,7 +21,7 @@ use crate::commands::{Acl, Error, Outcome, clipped};
 use crate::config::Config;
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::client::Client;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, on_all};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, on_all};
 use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::rebalance::coordinator::with_config_lock;
 use crate::shard::server::reconfigure;
@@ -102,7 +102,7 @@ type Plan = fn(&Users, Compiler<'_>, &Args<'_>) -> Result<Change, Error>;
 
 /// Applies the change that `plan` derives from the current users, under the configuration lock. Returns the number of
 /// users removed.
-async fn change(call: &Call, plan: Plan) -> Result<usize, Error> {
+async fn change(call: &TaskCall, plan: Plan) -> Result<usize, Error> {
     let (args, asking) = (call.args.clone(), call.client_id);
     let made = with_config_lock(&call.core, move |core| async move {
         let change = core.with(|shard, _| {
@@ -129,7 +129,7 @@ async fn change(call: &Call, plan: Plan) -> Result<usize, Error> {
     Ok(removed.len())
 }
 
-async fn set_user(call: Rc<Call>) -> Result<Out, Error> {
+async fn set_user(call: Rc<TaskCall>) -> Result<Out, Error> {
     let changed = change(&call, |users, compiler, args| {
         let old = match users.get(args.get(2)) {
             Some(user) => Ok(User::clone(user)),
@@ -143,7 +143,7 @@ async fn set_user(call: Rc<Call>) -> Result<Out, Error> {
     call.ok()
 }
 
-async fn delete_users(call: Rc<Call>) -> Result<Out, Error> {
+async fn delete_users(call: Rc<TaskCall>) -> Result<Out, Error> {
     let changed = change(&call, |users, _, args| {
         let named = args.iter_from(2).filter_map(|name| users.get(name));
         let names: BTreeSet<String> = named.map(|user| user.name().to_owned()).collect();
@@ -156,7 +156,7 @@ async fn delete_users(call: Rc<Call>) -> Result<Out, Error> {
     call.int(removed as i64)
 }
 
-async fn load(call: Rc<Call>) -> Result<Out, Error> {
+async fn load(call: Rc<TaskCall>) -> Result<Out, Error> {
     let changed = change(&call, |users, compiler, _| {
         acl_file(compiler.config)?;
         let declared = file::load(compiler).map_err(|error| {
@@ -172,7 +172,7 @@ async fn load(call: Rc<Call>) -> Result<Out, Error> {
     call.ok()
 }
 
-async fn save(call: Rc<Call>) -> Result<Out, Error> {
+async fn save(call: Rc<TaskCall>) -> Result<Out, Error> {
     let saved = call.on(0, |shard, _| {
         file::save(&shard.access.users, acl_file(&shard.env.config)?).map_err(|error| {
             warn!("Writing ACL file for ACL SAVE: {error}");
@@ -183,7 +183,7 @@ async fn save(call: Rc<Call>) -> Result<Out, Error> {
     call.ok()
 }
 
-async fn log(call: Rc<Call>) -> Result<Out, Error> {
+async fn log(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (args, proto) = (call.args(), call.proto);
     let count = match args.len() {
         2 => Some(DEFAULT_LOG_ENTRIES),

@@ -9,7 +9,7 @@ use crate::observe::replication::{LinkState, LinkStatus, ReplicaStatus};
 use crate::pubsub::Registry;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::mesh::tasks::Call;
+use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::{Env, ShardIo};
 use crate::tracking::Mode;
 
@@ -91,7 +91,7 @@ pub(super) fn describe_all(env: &Env, registry: &Registry, clients: &ClientTable
 }
 
 /// Returns the control executor's connections as CLIENT LIST entries.
-pub(super) async fn links(call: &Call) -> Result<Vec<ClientInfo>, Error> {
+pub(super) async fn links(call: &TaskCall) -> Result<Vec<ClientInfo>, Error> {
     let status = replication::status(call).await?;
     let (now_ms, executor) = call.here(|shard, _| (shard.env.now_ms, shard.env.shards()));
     let mut links: Vec<ClientInfo> = status.replicas.iter().map(|replica| describe_replica(replica, now_ms)).collect();

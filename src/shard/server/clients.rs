@@ -15,8 +15,8 @@ use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::control::Control;
-use crate::shard::mesh::tasks::{Call, ask_control, build_reply};
+use crate::shard::control::ControlRequest;
+use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
 use crate::shard::scripts::admin::await_writing_scripts;
 use crate::shard::scripts::check_no_busy_script;
 use crate::shard::{Env, Pause, Shard, ShardIo};
@@ -161,14 +161,14 @@ fn extend_pause(old: Option<Pause>, new: Pause) -> Pause {
     })
 }
 
-fn with_existing<R>(call: &Call, parse: impl FnOnce(&FilterContext<'_>) -> R) -> R {
+fn with_existing<R>(call: &TaskCall, parse: impl FnOnce(&FilterContext<'_>) -> R) -> R {
     call.here(|shard, _| {
         let is_user = &|user: &[u8]| shard.access.users.get(user).is_some();
         parse(&FilterContext { databases: shard.env.config.databases as usize, is_user })
     })
 }
 
-async fn list(call: Rc<Call>) -> Result<Out, Error> {
+async fn list(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = with_existing(&call, |existing| ListRequest::parse(&call.args(), existing))?;
     let links = links(&call).await?;
     let clients =
@@ -181,7 +181,7 @@ async fn list(call: Rc<Call>) -> Result<Out, Error> {
     })
 }
 
-async fn kill(call: Rc<Call>) -> Result<Out, Error> {
+async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = with_existing(&call, |existing| KillRequest::parse(&call.args(), existing))?;
     let (wanted, asking) = (request.clone(), call.client_id);
     let links = links(&call).await?;
@@ -194,16 +194,16 @@ async fn kill(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 /// Closes connections of the control executor and returns their number.
-pub(super) async fn kill_links(call: &Call, links: impl Iterator<Item = ClientInfo>) -> u64 {
+pub(super) async fn kill_links(call: &TaskCall, links: impl Iterator<Item = ClientInfo>) -> u64 {
     let ids: Vec<u64> = links.map(|link| link.id).collect();
     if ids.is_empty() {
         return 0;
     }
-    let killed = ask_control(&call.core, |answer| Control::Kill { clients: ids, answer });
+    let killed = ask_control(&call.core, |answer| ControlRequest::Kill { clients: ids, answer });
     killed.await.unwrap_or(0) as u64
 }
 
-async fn pause(call: Rc<Call>) -> Result<Out, Error> {
+async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
     let now_ms = call.here(|shard, _| shard.env.now_ms);
     let request = PauseRequest::parse(&call.args(), now_ms as i64)?;
     if request.until_ms > 0 {
@@ -230,13 +230,13 @@ async fn pause(call: Rc<Call>) -> Result<Out, Error> {
     call.ok()
 }
 
-async fn unblock(call: Rc<Call>) -> Result<Out, Error> {
+async fn unblock(call: Rc<TaskCall>) -> Result<Out, Error> {
     let UnblockRequest { id, reason } = UnblockRequest::parse(&call.args())?;
     let unblocked = call.on_all_clients(move |shard, io| shard.unblock(io, id, reason)).await;
     call.int(i64::from(unblocked.contains(&true)))
 }
 
-async fn unpause(call: Rc<Call>) -> Result<Out, Error> {
+async fn unpause(call: Rc<TaskCall>) -> Result<Out, Error> {
     call.on_all(|shard, _| shard.unpause()).await;
     call.ok()
 }

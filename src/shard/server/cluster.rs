@@ -16,8 +16,8 @@ use crate::resp::{Args, Out};
 use crate::session::Routing;
 use crate::shard::Env;
 use crate::shard::cluster::{NOT_ENABLED, await_removal, drop_slots, flush_slot};
-use crate::shard::control::{ClusterCommand, ClusterControl, Control};
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::control::{ClusterCommand, ClusterControl, ControlRequest};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::role::Role;
 use crate::slots::{self, SLOTS, SlotSet};
 use crate::transaction::locks::{Claims, Mode};
@@ -25,7 +25,7 @@ use crate::transaction::locks::{Claims, Mode};
 const INVALID_SLOT: Error = Error::text("ERR Invalid slot");
 const INVALID_SLOT_OR_COUNT: Error = Error::text("ERR Invalid slot or number of keys");
 
-pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn cluster(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let (name, config) = call.here(|shard, _| (shard.env.commands.get(id).name, shard.env.config.clone()));
     match name {
         "setslot" if call.applied => follow_set_slot(&call).await,
@@ -45,7 +45,7 @@ pub async fn cluster(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 }
 
 /// Passes a subcommand of CLUSTER or DEBUG to the cluster state machine.
-pub(super) async fn ask_cluster_state_machine(call: &Call, name: &'static str) -> Result<Out, Error> {
+pub(super) async fn ask_cluster_state_machine(call: &TaskCall, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.env.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
@@ -70,17 +70,17 @@ pub(super) async fn ask_cluster_state_machine(call: &Call, name: &'static str) -
         from_primary: call.applied,
         holds_locks: call.locked,
     });
-    let reply = ask_control(&call.core, |answer| Control::Cluster(ClusterControl::Command { command, answer }));
+    let reply = ask_control(&call.core, |answer| ControlRequest::Cluster(ClusterControl::Command { command, answer }));
     if lock.is_some() {
         // Unlock before the reply, which also waits for the disk and for any role change, and that needs the locks.
-        ask_control(&call.core, |answer| Control::Cluster(ClusterControl::AwaitTopology(answer))).await;
+        ask_control(&call.core, |answer| ControlRequest::Cluster(ClusterControl::AwaitTopology(answer))).await;
         call.unlock(lock);
     }
     reply.await.ok_or(SHUTTING_DOWN)?
 }
 
 /// See [`crate::cluster::Request::has_keys`]. The caller has locked all keys.
-async fn has_keys(call: &Call, name: &str) -> bool {
+async fn has_keys(call: &TaskCall, name: &str) -> bool {
     if name != "setslot" {
         return call.on_all(|shard, _| shard.data.key_count() > 0).await.contains(&true);
     }
@@ -91,7 +91,7 @@ async fn has_keys(call: &Call, name: &str) -> bool {
 
 /// Applies a SETSLOT from the primary, since Valkey replicates it. It changes no data, so a failure does not break the
 /// stream.
-async fn follow_set_slot(call: &Call) -> Result<Out, Error> {
+async fn follow_set_slot(call: &TaskCall) -> Result<Out, Error> {
     let follows = call.here(|shard, _| shard.env.config.cluster_enabled && shard.env.role != Role::Restoring);
     if follows && let Err(error) = ask_cluster_state_machine(call, "setslot").await {
         warn!("A CLUSTER SETSLOT of the primary has no effect here: {}", String::from_utf8_lossy(error.message()));
@@ -100,7 +100,7 @@ async fn follow_set_slot(call: &Call) -> Result<Out, Error> {
 }
 
 /// Runs RESET or REPLICATE. A replica that becomes a primary without slots drops all its keys.
-async fn reset_or_replicate(call: &Call, name: &'static str) -> Result<Out, Error> {
+async fn reset_or_replicate(call: &TaskCall, name: &'static str) -> Result<Out, Error> {
     let is_replica = || call.here(|shard, _| shard.cluster.topology().primary.is_some());
     let was_replica = is_replica();
     let reply = ask_cluster_state_machine(call, name).await?;
@@ -115,7 +115,7 @@ async fn reset_or_replicate(call: &Call, name: &'static str) -> Result<Out, Erro
     Ok(reply)
 }
 
-async fn keys_in_slot(call: &Call) -> Result<Out, Error> {
+async fn keys_in_slot(call: &TaskCall) -> Result<Out, Error> {
     let (args, db) = (call.args(), call.database);
     let (Ok(slot @ 0..SLOTS), Ok(max)) = (u16::try_from(int(args.get(2))?), usize::try_from(int(args.get(3))?)) else {
         return Err(INVALID_SLOT_OR_COUNT);
@@ -135,7 +135,7 @@ async fn keys_in_slot(call: &Call) -> Result<Out, Error> {
 
 /// Runs `look` on the shard that owns a slot, while none of its keys is checked out.
 async fn look_at_slot<R: Send + 'static>(
-    call: &Call,
+    call: &TaskCall,
     slot: u16,
     look: impl FnOnce(&Keyspace) -> R + Send + 'static,
 ) -> Result<R, Error> {
@@ -146,7 +146,7 @@ fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {
     u16::try_from(int(args.get(2))?).ok().filter(|slot| *slot < SLOTS).ok_or(INVALID_SLOT)
 }
 
-async fn viewer(call: &Call) -> Viewer {
+async fn viewer(call: &TaskCall) -> Viewer {
     let ((home, socket), uses_tls) = (call.sender, call.routing.has(Routing::TLS));
     let viewer = call.on(home, move |shard, _| {
         let local = shard.clients.get(socket).and_then(|client| client.identity.ends.local);
@@ -155,7 +155,7 @@ async fn viewer(call: &Call) -> Viewer {
     viewer.await.unwrap_or_default()
 }
 
-async fn describe_shards_as_nodes(call: &Call, name: &str) -> Result<Out, Error> {
+async fn describe_shards_as_nodes(call: &TaskCall, name: &str) -> Result<Out, Error> {
     let local_ip = viewer(call).await.local_ip;
     let view = call.here(|shard, _| cluster_view(&shard.env, local_ip));
     build_reply(call.proto, |out| {

@@ -21,7 +21,7 @@ use crate::commands::options::slot;
 use crate::keyspace::{cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out};
 use crate::shard::Env;
-use crate::shard::mesh::tasks::Call;
+use crate::shard::mesh::tasks::TaskCall;
 use crate::slots::{SLOTS, slot_of, slot_of_pattern};
 use crate::types::numbers::parse_u64;
 
@@ -41,7 +41,7 @@ static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
 });
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
-pub async fn cluster_scan(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn cluster_scan(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let (mode, fingerprint) = call.here(|shard, _| (mode(&shard.env.config), scan_fingerprint(&shard.env)));
     if mode != Mode::Cluster {
         return Err(crate::shard::cluster::NOT_ENABLED);
@@ -68,7 +68,7 @@ pub async fn cluster_scan(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 
 /// Scans one page, from the contiguous slots below `end` that this node serves.
 async fn scan_served(
-    call: &Call,
+    call: &TaskCall,
     from: u64,
     end: u16,
     options: ScanOptions,

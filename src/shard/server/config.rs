@@ -11,11 +11,11 @@ use crate::config::{self, Config, Origin};
 use crate::resp::Out;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::control::Control;
-use crate::shard::mesh::tasks::{Call, ask_control, build_reply};
+use crate::shard::control::ControlRequest;
+use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
 use crate::shard::server::reconfigure;
 
-pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn config(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     match name {
@@ -37,7 +37,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
             info!("CONFIG REWRITE executed with success.");
         }
         "resetstat" => {
-            let reset = ask_control(&call.core, Control::ResetStats);
+            let reset = ask_control(&call.core, ControlRequest::ResetStats);
             call.on_all(|shard, _| {
                 shard.metrics.stats.reset();
                 shard.metrics.slots.reset_where(|_| true);
@@ -52,7 +52,7 @@ pub async fn config(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     call.ok()
 }
 
-async fn set(call: &Call) -> Result<(), Error> {
+async fn set(call: &TaskCall) -> Result<(), Error> {
     let args = call.args();
     if args.len() % 2 == 1 {
         return Err(Error::Syntax);

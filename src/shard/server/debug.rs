@@ -14,9 +14,9 @@ use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next};
 use crate::observe::digest::{self, Digest};
 use crate::resp::{Args, Out, Proto};
 use crate::shard::Env;
-use crate::shard::control::{ClusterControl, Control};
+use crate::shard::control::{ClusterControl, ControlRequest};
 use crate::shard::data::Data;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask, ask_control, build_reply};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask, ask_control, build_reply};
 use crate::shard::rebalance::coordinator::slot_moves::{Need, move_slots};
 use crate::shard::send_to_control;
 use crate::shard::transactions::multi::NOT_IN_BLOCK;
@@ -26,7 +26,7 @@ use crate::types::numbers::parse_f64;
 
 const NOT_ALL_SLOTS: Error = Error::text("ERR a count for each core is needed, and 16384 slots altogether");
 
-pub async fn debug(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let sub = args.get(1).to_ascii_lowercase();
     match (sub.as_slice(), args.len()) {
@@ -109,7 +109,7 @@ const HELP: &[&str] = &[
     "    Print this help.",
 ];
 
-fn help(call: &Call) -> Result<Out, Error> {
+fn help(call: &TaskCall) -> Result<Out, Error> {
     build_reply(call.proto, |out| {
         out.array(HELP.len());
         for line in HELP {
@@ -120,7 +120,7 @@ fn help(call: &Call) -> Result<Out, Error> {
 }
 
 /// Stalls the whole server, as DEBUG SLEEP does in Redis.
-async fn sleep(call: &Call) -> Result<Out, Error> {
+async fn sleep(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     let seconds = parse_f64(args.get(2)).filter(|seconds| (0.0..1e6).contains(seconds)).ok_or(Error::NotFloat)?;
     let pause = Duration::from_secs_f64(seconds);
@@ -129,7 +129,7 @@ async fn sleep(call: &Call) -> Result<Out, Error> {
     let others: Vec<_> = others.map(|shard| ask(&call.core, shard, move |_, _| std::thread::sleep(pause))).collect();
     call.here(|shard, io| {
         if shard.env.config.cluster_enabled {
-            send_to_control(io, Control::Cluster(ClusterControl::Sleep(pause)));
+            send_to_control(io, ControlRequest::Cluster(ClusterControl::Sleep(pause)));
         }
     });
     // Messages are sent at the end of a tick, so yield before this executor sleeps.
@@ -141,17 +141,17 @@ async fn sleep(call: &Call) -> Result<Out, Error> {
     call.ok()
 }
 
-async fn reload(call: &Call) -> Result<Out, Error> {
+async fn reload(call: &TaskCall) -> Result<Out, Error> {
     // It would wait for the lock that its own block holds.
     if call.locked {
         return Err(NOT_IN_BLOCK);
     }
-    let done = ask_control(&call.core, |answer| Control::SaveNow { reloads: true, answer });
+    let done = ask_control(&call.core, |answer| ControlRequest::SaveNow { reloads: true, answer });
     done.await.ok_or(SHUTTING_DOWN)??;
     call.ok()
 }
 
-async fn object(call: &Call) -> Result<Out, Error> {
+async fn object(call: &TaskCall) -> Result<Out, Error> {
     let key = call.args().get(2).to_vec();
     let owner = call.slots().shard_of_key(&key);
     let database = call.database;
@@ -182,7 +182,7 @@ fn parse_slot_map(args: &Args<'_>, shards: usize) -> Result<SlotMap, Error> {
     Ok(map.ok_or(NOT_ALL_SLOTS)?.with_pins(pins.ok_or(Error::text("ERR PIN takes pairs of a slot and a core"))?))
 }
 
-async fn core_slots(call: &Call) -> Result<Out, Error> {
+async fn core_slots(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     if args.len() > 2 {
         if call.locked {
@@ -203,7 +203,7 @@ async fn core_slots(call: &Call) -> Result<Out, Error> {
     })
 }
 
-async fn value_digests(call: &Call) -> Result<Out, Error> {
+async fn value_digests(call: &TaskCall) -> Result<Out, Error> {
     let keys: Vec<Vec<u8>> = call.args().iter_from(2).map(<[u8]>::to_vec).collect();
     let slots = call.slots();
     let database = call.database;
@@ -226,7 +226,7 @@ async fn value_digests(call: &Call) -> Result<Out, Error> {
     })
 }
 
-async fn whole_digest(call: &Call) -> Result<Out, Error> {
+async fn whole_digest(call: &TaskCall) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Shared).await?;
     let parts = call.on_all(|shard, _| database_digests(&shard.env, shard.data.keyspace())).await;
     call.unlock(lock);
@@ -240,7 +240,7 @@ async fn whole_digest(call: &Call) -> Result<Out, Error> {
     })
 }
 
-async fn jmap(call: &Call) -> Result<Out, Error> {
+async fn jmap(call: &TaskCall) -> Result<Out, Error> {
     let lines = call.on_all(|shard, _| table_map(&shard.env, shard.data.keyspace())).await;
     build_reply(call.proto, |out| {
         out.verbatim(&lines.concat());
@@ -257,7 +257,7 @@ const MIN_KEY_BYTES: usize = 16;
 
 /// Runs DEBUG POPULATE over many turns, with all keys locked. As in Redis, the keys are not replicated: the command is
 /// meant for a primary without replicas.
-async fn populate(call: &Call) -> Result<Out, Error> {
+async fn populate(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     let count = amount(args.get(2))?;
     let prefix: Arc<[u8]> = args.opt(3).unwrap_or(b"key").into();
@@ -286,7 +286,7 @@ fn amount(arg: &[u8]) -> Result<usize, Error> {
     usize::try_from(int(arg)?).map_err(|_| Error::text("ERR value is out of range, must be positive"))
 }
 
-fn protocol(call: &Call) -> Result<Out, Error> {
+fn protocol(call: &TaskCall) -> Result<Out, Error> {
     let kind = call.args().get(2).to_ascii_lowercase();
     let is_resp3 = call.proto == Proto::Resp3;
     build_reply(call.proto, |out| {
@@ -338,7 +338,7 @@ fn protocol(call: &Call) -> Result<Out, Error> {
     })
 }
 
-async fn set_active_expire(call: &Call) -> Result<Out, Error> {
+async fn set_active_expire(call: &TaskCall) -> Result<Out, Error> {
     let on = int(call.args().get(2))? != 0;
     call.on_all(move |shard, _| shard.data.upkeep_mut().set_active_expiry(on)).await;
     call.ok()

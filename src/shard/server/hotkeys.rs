@@ -12,11 +12,11 @@ use crate::observe::hotkeys::{HotKeys, Options, write_report};
 use crate::resp::Out;
 use crate::runtime::Core;
 use crate::shard::Shard;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply, on_all};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, build_reply, on_all};
 use crate::shard::pipeline::metrics::read_times;
 use crate::shard::rebalance::coordinator::with_config_lock;
 
-pub async fn hotkeys(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn hotkeys(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let (name, mode) = call.here(|shard, _| (shard.env.commands.get(id).name, mode(&shard.env.config)));
     match name {
         "start" => {

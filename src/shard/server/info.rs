@@ -22,7 +22,7 @@ use crate::pubsub::{Kind, Registry};
 use crate::resp::Out;
 use crate::runtime::DriverKind;
 use crate::session::client::{Connection, PauseReason};
-use crate::shard::mesh::tasks::{Call, build_reply};
+use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::{Env, Shard, ShardIo};
 
 /// The statistics that one shard reports.
@@ -59,7 +59,7 @@ struct Report {
     migrate_links: usize,
 }
 
-pub async fn info(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
     let sections = Sections::parse(call.args().iter_from(1));
     let mut node = gather(&call).await?;
     if node.server.mode == Mode::Sentinel {
@@ -71,7 +71,7 @@ pub async fn info(call: Rc<Call>) -> Result<Out, Error> {
     })
 }
 
-pub async fn memory(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     if name == "purge" {
         call.on_all(|shard, _| shard.data.upkeep_mut().compact_memory(&shard.env)).await;
@@ -90,7 +90,7 @@ pub async fn memory(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 }
 
 /// Queries every shard and combines the reports.
-async fn gather(call: &Call) -> Result<NodeInfo, Error> {
+async fn gather(call: &TaskCall) -> Result<NodeInfo, Error> {
     // Read this before the reports allocate. A shard that has seen many kinds of commands needs a good part of a
     // megabyte for its report.
     let used = memory::used_bytes() as u64;

@@ -11,9 +11,9 @@ use crate::commands::Error;
 use crate::commands::options::int;
 use crate::keyspace::{Kind, Next, ScannedKey, cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out, Writer};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::{Shard, ShardIo};
 use crate::slots::SLOTS;
 use crate::transaction::locks::{Claims, Mode};
@@ -23,7 +23,7 @@ use crate::types::numbers::parse_u64;
 /// Interval at which a synchronous flush checks whether the memory has been freed.
 const FLUSH_POLL: Duration = Duration::from_millis(1);
 
-pub async fn dbsize(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
     let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
@@ -41,7 +41,7 @@ enum Freeing {
 }
 
 /// Parses the optional SYNC or ASYNC argument of FLUSHALL and FLUSHDB.
-fn freeing(call: &Call) -> Result<Freeing, Error> {
+fn freeing(call: &TaskCall) -> Result<Freeing, Error> {
     let args = call.args();
     let lazy = call.here(|shard, _| shard.env.config.lazyfree_lazy_user_flush);
     match args.len() {
@@ -53,13 +53,13 @@ fn freeing(call: &Call) -> Result<Freeing, Error> {
     }
 }
 
-pub async fn flush_all(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn flush_all(call: Rc<TaskCall>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
     let databases = call.here(|shard, _| shard.env.config.databases as usize);
     let lock = call.lock_all(Mode::Exclusive).await?;
     let changes = flush(&call, 0..databases).await;
     // Sent under the lock, so that every snapshot of later writes counts as newer than the empty one.
-    let emptied = ask_control(&call.core, |answer| Control::FlushedAll { changes, answer });
+    let emptied = ask_control(&call.core, |answer| ControlRequest::FlushedAll { changes, answer });
     call.unlock(lock);
     let logged = sync_log(&call).await;
     let saved = emptied.await.ok_or(SHUTTING_DOWN)?.and(logged);
@@ -71,7 +71,7 @@ pub async fn flush_all(call: Rc<Call>) -> Result<Out, Error> {
     call.ok()
 }
 
-pub async fn flush_db(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
     let lock = call.lock_all(Mode::Exclusive).await?;
     flush(&call, call.database..call.database + 1).await;
@@ -81,7 +81,7 @@ pub async fn flush_db(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 /// Empties databases at once and returns the node's change count afterwards. The caller has locked all keys.
-async fn flush(call: &Call, databases: Range<usize>) -> u64 {
+async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
     let id = call.here(|shard, _| shard.tracking.begin_flush(&shard.env));
     let parts = call
         .on_all(move |shard, io| {
@@ -99,7 +99,7 @@ async fn flush(call: &Call, databases: Range<usize>) -> u64 {
 }
 
 /// For SYNC, waits until the flushed keys have been freed in the background.
-async fn await_freeing(call: &Call, freeing: Freeing) {
+async fn await_freeing(call: &TaskCall, freeing: Freeing) {
     if freeing == Freeing::Now {
         while call.on_all(|shard, _| shard.data.upkeep().has_garbage()).await.contains(&true) {
             call.core.tasks.sleep(FLUSH_POLL).await;
@@ -121,7 +121,7 @@ impl Shard {
     }
 }
 
-pub async fn keys(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
     let pattern = call.args().get(1).to_vec();
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
@@ -155,7 +155,7 @@ fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> V
     }
 }
 
-pub async fn random_key(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
     let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
@@ -236,7 +236,7 @@ struct Page {
 }
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
-pub async fn scan(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
     let mut options = ScanOptions::default();
@@ -251,7 +251,7 @@ pub async fn scan(call: Rc<Call>) -> Result<Out, Error> {
 /// If a shard finishes a run of its slots before COUNT is reached, the scan continues on the owner of the next run. A
 /// small data set thus fits in one page, as clients that read only the first page expect.
 pub async fn scan_range(
-    call: &Call,
+    call: &TaskCall,
     mut cursor: u64,
     end: u16,
     options: ScanOptions,
@@ -277,7 +277,7 @@ pub async fn scan_range(
     Ok((Some(cursor), found))
 }
 
-pub fn write_page(call: &Call, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Error> {
+pub fn write_page(call: &TaskCall, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Error> {
     build_reply(call.proto, |writer: &mut Writer<'_>| {
         writer.array(2);
         writer.bulk_str(cursor);

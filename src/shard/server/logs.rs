@@ -11,9 +11,9 @@ use crate::observe::latency::{self, LatencyMonitor};
 use crate::observe::latency_report::{self, DoctorInput};
 use crate::observe::stats::{CommandStats, ShardStats};
 use crate::resp::Out;
-use crate::shard::mesh::tasks::{Call, build_reply};
+use crate::shard::mesh::tasks::{TaskCall, build_reply};
 
-pub async fn slowlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn slowlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     if args.len() > 3 {
         return Err(Error::subcommand_syntax(&args));
@@ -22,12 +22,12 @@ pub async fn slowlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 }
 
 /// Runs COMMANDLOG, which is SLOWLOG with the kind of log as the last argument.
-pub async fn commandlog(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn commandlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     log_command(&call, id, args.get(args.len() - 1)).await
 }
 
-async fn log_command(call: &Call, id: CommandId, kind: &[u8]) -> Result<Out, Error> {
+async fn log_command(call: &TaskCall, id: CommandId, kind: &[u8]) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     let count = if name == "get" { commandlog::parse_get(call.args().opt(2))? } else { 0 };
     let kind = Kind::parse(kind)?;
@@ -46,7 +46,7 @@ async fn log_command(call: &Call, id: CommandId, kind: &[u8]) -> Result<Out, Err
     })
 }
 
-pub async fn latency(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn latency(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     match name {
@@ -75,7 +75,7 @@ pub async fn latency(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     })
 }
 
-async fn histogram(call: &Call) -> Result<Out, Error> {
+async fn histogram(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     let stats = call.on_all(|shard, _| shard.metrics.stats.clone()).await;
     let (names, mut merged) =
@@ -91,7 +91,7 @@ async fn histogram(call: &Call) -> Result<Out, Error> {
     })
 }
 
-fn doctor_input(call: &Call) -> DoctorInput {
+fn doctor_input(call: &TaskCall) -> DoctorInput {
     call.here(|shard, _| DoctorInput {
         unix_time_seconds: shard.env.now_ms / 1000,
         slowlog_slower_than_us: shard.env.config.slowlog_log_slower_than,

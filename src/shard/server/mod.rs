@@ -47,7 +47,7 @@ use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
-use crate::shard::mesh::tasks::Call;
+use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::scripts::check_no_busy_script;
 
 impl Shard {
@@ -235,7 +235,7 @@ fn module(subcommand: &str, out: &mut Writer<'_>) -> Outcome {
 }
 
 /// Runs a command that queries other shards, on behalf of a script. Returns `None` if the command needs a client.
-pub(super) async fn run_task(call: Rc<Call>, id: CommandId) -> Option<Result<Out, Error>> {
+pub(super) async fn run_task(call: Rc<TaskCall>, id: CommandId) -> Option<Result<Out, Error>> {
     let Handler::Server(server) = call.here(|shard, _| shard.env.commands.get(id).handler) else {
         return Some(sort::sort(call, id).await);
     };

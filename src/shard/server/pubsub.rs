@@ -17,7 +17,7 @@ use crate::pubsub::{Change, Kind, Registry};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::mesh::backpressure;
-use crate::shard::mesh::tasks::{Call, build_reply};
+use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::pubsub::{announce_to_others, confirm_from_task};
 use crate::shard::{Env, Shard, ShardIo};
@@ -51,13 +51,13 @@ fn names(args: &Args<'_>) -> Vec<Bytes> {
 }
 
 /// Notifies every other shard of added or removed subscriptions, and waits until all have applied them.
-async fn announce(call: &Call, kind: Kind, names: Arc<[Bytes]>, change: Change) {
+async fn announce(call: &TaskCall, kind: Kind, names: Arc<[Bytes]>, change: Change) {
     let owner = call.here(|shard, _| shard.env.id);
     call.on_all(move |shard, _| shard.pubsub.on_subscription_change(&shard.env, owner, kind, &names, change)).await;
 }
 
 /// Runs SUBSCRIBE or a variant when other shards must be notified first.
-async fn subscribe(call: Rc<Call>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]>) -> Result<Out, Error> {
+async fn subscribe(call: Rc<TaskCall>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]>) -> Result<Out, Error> {
     announce(&call, kind, fresh.clone(), Change::Joined).await;
     let check = call.slot_check(id);
     if let Err(redirection) = call.here(|shard, _| check(shard)) {

@@ -22,7 +22,7 @@ use crate::config::{self, Config, Origin, PrimaryAddress};
 use crate::net::tls;
 use crate::observe::logging;
 use crate::runtime::{Core, file_limit};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::limits::THREAD_POLL;
 use crate::shard::listeners;
 use crate::shard::listeners::{Listeners, NewListeners};
@@ -64,7 +64,7 @@ pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin:
             () => None,
         };
         if let Some(name) = ["appendonly", "dir"].into_iter().find(|name| new.appendonly && is_changed(name)) {
-            let may_log = ask_control(&core, |answer| Control::MayLog { dir: new.dir.clone(), answer });
+            let may_log = ask_control(&core, |answer| ControlRequest::MayLog { dir: new.dir.clone(), answer });
             may_log.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned())).map_err(|error| {
                 warn!("Unable to turn on AOF: {error}");
                 failure(name, "Unable to turn on AOF. Check server logs.")
@@ -209,7 +209,7 @@ fn warn_of_lower_limit(new: &Config) {
 pub(in crate::shard) async fn broadcast_config(core: &Rc<Core<Shard>>, new: Config) {
     let config = Arc::new(new);
     let for_control = config.clone();
-    let taken = ask_control(core, |answer| Control::Configure { config: for_control, answer });
+    let taken = ask_control(core, |answer| ControlRequest::Configure { config: for_control, answer });
     on_all(core, move |shard, _| shard.set_config(config.clone())).await;
     taken.await;
 }

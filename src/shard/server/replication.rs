@@ -14,8 +14,8 @@ use crate::observe::replication::{Failover, LinkState, LinkStatus, ReplicaState,
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::control::{Control, Durability, WaitFor};
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::control::{ControlRequest, Durability, WaitFor};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::NO_FILE;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
@@ -31,8 +31,8 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
 
 /// Returns the replication status. A replica has no link while it loads its files or changes its primary, and must not
 /// be reported as a primary then.
-pub async fn status(call: &Call) -> Result<Status, Error> {
-    let mut status = ask_control(&call.core, Control::Status).await.ok_or(SHUTTING_DOWN)?;
+pub async fn status(call: &TaskCall) -> Result<Status, Error> {
+    let mut status = ask_control(&call.core, ControlRequest::Status).await.ok_or(SHUTTING_DOWN)?;
     if status.link.is_none() {
         let down = |PrimaryAddress { host, port }| LinkStatus {
             host,
@@ -49,7 +49,7 @@ pub async fn status(call: &Call) -> Result<Status, Error> {
 // REPLICAOF
 
 /// REPLICAOF host port | NO ONE
-pub async fn replica_of(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn replica_of(call: Rc<TaskCall>) -> Result<Out, Error> {
     let target = primary_address(&call.args())?;
     let now = status(&call).await?;
     if now.failover != Failover::None {
@@ -78,7 +78,7 @@ pub async fn replica_of(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 /// Describes the calling client for a log line.
-fn describe_caller(clients: &ClientTable, call: &Call) -> String {
+fn describe_caller(clients: &ClientTable, call: &TaskCall) -> String {
     let asking = clients.iter().map(|connection| &connection.client).find(|client| client.id == call.client_id);
     match asking {
         Some(client) => format!("id={} addr={} name={}", client.id, client.address(), client.identity.name),
@@ -87,16 +87,16 @@ fn describe_caller(clients: &ClientTable, call: &Call) -> String {
 }
 
 /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
-pub async fn failover(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn failover(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = commands::replication::failover(&call.args())?;
-    let done = ask_control(&call.core, |answer| Control::FailOver { request, answer });
+    let done = ask_control(&call.core, |answer| ControlRequest::FailOver { request, answer });
     done.await.ok_or(SHUTTING_DOWN)?.map_err(Error::text)?;
     call.ok()
 }
 
 // ROLE
 
-pub async fn role(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn role(call: Rc<TaskCall>) -> Result<Out, Error> {
     let status = status(&call).await?;
     build_reply(call.proto, |out| {
         write_role(out, &status);
@@ -179,7 +179,7 @@ impl Shard {
         // As in Redis, a client that has not written has nothing to wait for.
         let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
         let who = self.wait_for_replicas(io, client, id, args, on_timeout);
-        send_to_control(io, Control::Wait { who, replicas, place, target, timeout_ms });
+        send_to_control(io, ControlRequest::Wait { who, replicas, place, target, timeout_ms });
     }
 
     /// Returns a target that covers all writes so far on any shard. It includes the client's own writes, since they
@@ -231,18 +231,18 @@ fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
 }
 
 /// Runs WAIT inside a block, where it reports the current count without waiting.
-pub async fn count_acknowledged(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (wanted, target) = call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.written_so_far(io)));
     wanted?;
-    let count = ask_control(&call.core, |answer| Control::CountAcknowledged { target, answer });
+    let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
     let replicas = count.await.flatten().ok_or(WAIT_ON_REPLICA)?.replicas;
     call.int(replicas as i64)
 }
 
 /// Runs WAITAOF inside a block, without waiting.
-pub async fn count_on_disks(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn count_on_disks(call: Rc<TaskCall>) -> Result<Out, Error> {
     let target = call.here(|shard, io| shard.written_so_far(io));
-    let count = ask_control(&call.core, |answer| Control::CountAcknowledged { target, answer });
+    let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
     let acknowledged = count.await.flatten().ok_or(WAITAOF_ON_REPLICA)?;
     build_reply(call.proto, |out| {
         out.array(2);

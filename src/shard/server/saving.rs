@@ -4,18 +4,18 @@ use std::rc::Rc;
 
 use crate::commands::Error;
 use crate::resp::Out;
-use crate::shard::control::{Control, SaveOrder};
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control, build_reply};
+use crate::shard::control::{ControlRequest, SaveOrder};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 
 /// Runs SAVE. Unlike in Redis, other clients are served meanwhile.
-pub async fn save(call: Rc<Call>) -> Result<Out, Error> {
-    let saved = ask_control(&call.core, |answer| Control::SaveNow { reloads: false, answer });
+pub async fn save(call: Rc<TaskCall>) -> Result<Out, Error> {
+    let saved = ask_control(&call.core, |answer| ControlRequest::SaveNow { reloads: false, answer });
     saved.await.ok_or(SHUTTING_DOWN)??;
     call.ok()
 }
 
 /// BGSAVE [SCHEDULE]
-pub async fn save_in_background(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn save_in_background(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let schedules = args.len() == 2 && args.is(1, "schedule");
     if args.len() > 1 && !schedules {
@@ -25,13 +25,13 @@ pub async fn save_in_background(call: Rc<Call>) -> Result<Out, Error> {
 }
 
 /// BGREWRITEAOF
-pub async fn rewrite(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn rewrite(call: Rc<TaskCall>) -> Result<Out, Error> {
     begin(&call, SaveOrder::Rewrite).await
 }
 
 /// Waits until the append-only file, if there is one, has all writes so far on disk. A block or script cannot wait: it
 /// is logged when it ends, and a rewrite may be waiting for its locks.
-pub(super) async fn sync_log(call: &Call) -> Result<(), Error> {
+pub(super) async fn sync_log(call: &TaskCall) -> Result<(), Error> {
     if call.locked || call.applied || !call.here(|shard, _| shard.env.config.appendonly) {
         return Ok(());
     }
@@ -39,11 +39,11 @@ pub(super) async fn sync_log(call: &Call) -> Result<(), Error> {
         shard.close_log(io);
         shard.env.shared.sequencer.next()
     });
-    ask_control(&call.core, |answer| Control::SyncLog { number, answer }).await.ok_or(SHUTTING_DOWN)?
+    ask_control(&call.core, |answer| ControlRequest::SyncLog { number, answer }).await.ok_or(SHUTTING_DOWN)?
 }
 
-async fn begin(call: &Call, order: SaveOrder) -> Result<Out, Error> {
-    let begun = ask_control(&call.core, |answer| Control::Save { order, answer });
+async fn begin(call: &TaskCall, order: SaveOrder) -> Result<Out, Error> {
+    let begun = ask_control(&call.core, |answer| ControlRequest::Save { order, answer });
     let reply = begun.await.ok_or(SHUTTING_DOWN)??;
     build_reply(call.proto, |out| {
         out.simple(reply);

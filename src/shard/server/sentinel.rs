@@ -5,8 +5,8 @@ use std::rc::Rc;
 use crate::commands::Error;
 use crate::config::Config;
 use crate::resp::{Out, OwnedArgs};
-use crate::shard::control::Control;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, ask_control};
+use crate::shard::control::ControlRequest;
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control};
 
 /// Returns whether this process is a Sentinel: it has clients and no keys.
 pub fn is_sentinel(config: &Config) -> bool {
@@ -14,18 +14,18 @@ pub fn is_sentinel(config: &Config) -> bool {
 }
 
 /// Runs SENTINEL, or another command that a Sentinel answers differently from a data node.
-pub async fn command(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn command(call: Rc<TaskCall>) -> Result<Out, Error> {
     ask(&call, call.args.clone()).await
 }
 
 /// Returns the Sentinel section of INFO.
-pub async fn info(call: &Call) -> Result<String, Error> {
+pub async fn info(call: &TaskCall) -> Result<String, Error> {
     let mut args = OwnedArgs::default();
     args.push(b"info");
     ask(call, args).await.map(|text| String::from_utf8_lossy(&text.buf).into_owned())
 }
 
-async fn ask(call: &Call, args: OwnedArgs) -> Result<Out, Error> {
+async fn ask(call: &TaskCall, args: OwnedArgs) -> Result<Out, Error> {
     let proto = call.proto;
-    ask_control(&call.core, |answer| Control::Sentinel { args, proto, answer }).await.ok_or(SHUTTING_DOWN)?
+    ask_control(&call.core, |answer| ControlRequest::Sentinel { args, proto, answer }).await.ok_or(SHUTTING_DOWN)?
 }

@@ -10,12 +10,12 @@ use tracing::warn;
 
 use crate::commands::Error;
 use crate::resp::Out;
-use crate::shard::control::{Control, Shutdown};
-use crate::shard::mesh::tasks::{Call, ask_control};
+use crate::shard::control::{ControlRequest, Shutdown};
+use crate::shard::mesh::tasks::{TaskCall, ask_control};
 use crate::shard::scripts::check_no_busy_script;
 use crate::shard::{Message, Shard, ShardIo};
 
-pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let has = |word: &str| (1..args.len()).any(|i| args.is(i, word));
     let known = |i: usize| ["save", "nosave", "now", "force", "failover", "abort"].iter().any(|word| args.is(i, word));
@@ -23,7 +23,7 @@ pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
         return Err(Error::Syntax);
     }
     if has("abort") {
-        let aborted = ask_control(&call.core, Control::AbortShutdown);
+        let aborted = ask_control(&call.core, ControlRequest::AbortShutdown);
         return match aborted.await {
             Some(true) => call.ok(),
             Some(false) | None => Err(Error::text("ERR No shutdown in progress.")),
@@ -35,7 +35,7 @@ pub async fn shutdown(call: Rc<Call>) -> Result<Out, Error> {
     warn!("User requested shutdown...");
     let saves = has("save").then_some(true).or(has("nosave").then_some(false));
     let how = Shutdown { saves, now: has("now"), force: has("force"), fails_over: has("failover") };
-    let ends = ask_control(&call.core, |answer| Control::ShutDown { how, answer });
+    let ends = ask_control(&call.core, |answer| ControlRequest::ShutDown { how, answer });
     // An answer means that the shutdown failed. Otherwise the connection ends with the process.
     ends.await.map_or(Ok(Out::default()), |_| Err(Error::text("ERR Errors trying to SHUTDOWN. Check logs.")))
 }

@@ -4,10 +4,10 @@ use crate::commands::Error;
 use crate::observe::slot_stats::{Query, Row};
 use crate::resp::Out;
 use crate::shard::limits::SLOTS_COUNTED_PER_TURN;
-use crate::shard::mesh::tasks::{Call, build_reply};
+use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::transaction::locks::{Claims, Mode};
 
-pub async fn slot_stats(call: &Call) -> Result<Out, Error> {
+pub async fn slot_stats(call: &TaskCall) -> Result<Out, Error> {
     let query = call.here(|shard, _| Query::parse(&call.args(), &shard.metrics.slots))?;
     let mut rows: Vec<Row> = query.slots.clone().map(|slot| Row { slot, ..Row::default() }).collect();
     call.here(|shard, _| rows.retain(|row| shard.cluster.serves_slot(&shard.env, row.slot)));
@@ -21,7 +21,7 @@ pub async fn slot_stats(call: &Call) -> Result<Out, Error> {
     })
 }
 
-async fn count_keys(call: &Call, rows: &mut [Row]) -> Result<(), Error> {
+async fn count_keys(call: &TaskCall, rows: &mut [Row]) -> Result<(), Error> {
     let map = call.slots();
     let turn = |row: &Row| (map.shard_of(row.slot), row.slot / SLOTS_COUNTED_PER_TURN);
     for rows in rows.chunk_by_mut(|a, b| turn(a) == turn(b)) {

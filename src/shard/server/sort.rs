@@ -15,7 +15,7 @@ use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::Data;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::locks::Mode;
 
@@ -39,7 +39,7 @@ impl Shard {
     }
 
     /// Propagates the stored result.
-    fn log_sorted(&mut self, call: &Call, key: &[u8], result: &StringList) {
+    fn log_sorted(&mut self, call: &TaskCall, key: &[u8], result: &StringList) {
         let write = |batch: &mut LogBatch| propagate_stored(key, result, |words| batch.words(call.database, words));
         self.data.log_for_call(&mut self.clients, call, |data| {
             data.log_mut().enter(propagated_command_count(key, result), write)
@@ -55,7 +55,7 @@ struct Task {
     writes: bool,
 }
 
-pub async fn sort(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn sort(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     call.make_room(id)?;
     let mut query = Query::of(name, &call.args())?;
@@ -69,7 +69,7 @@ pub async fn sort(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
     outcome
 }
 
-async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result<Out, Error> {
+async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Result<Out, Error> {
     let (args, slots) = (call.args(), call.slots());
     let key = args.get(1).to_vec();
     let check = call.slot_check(id);
@@ -123,7 +123,7 @@ async fn run(call: &Call, id: CommandId, task: Task, mut query: Query) -> Result
 
 /// Looks up a pattern's values for the elements at `indexes`, in that order.
 async fn values_of(
-    call: &Call,
+    call: &TaskCall,
     task: Task,
     pattern: &Pattern,
     elements: &StringList,

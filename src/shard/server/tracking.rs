@@ -11,7 +11,7 @@ use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::mesh::tasks::Call;
+use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::{Redirect, Tracker};
 
@@ -77,7 +77,7 @@ fn redirect_here(env: &Env, clients: &ClientTable, id: i64) -> Option<Redirect> 
     Some(redirect_to(env, &connection.client))
 }
 
-async fn tracking(call: Rc<Call>) -> Result<Out, Error> {
+async fn tracking(call: Rc<TaskCall>) -> Result<Out, Error> {
     let TrackingRequest { redirect, wanted } = TrackingRequest::parse(&call.args());
     let redirect = match redirect {
         None => None,

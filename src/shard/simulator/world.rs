@@ -23,7 +23,7 @@ use crate::runtime::{Core, REPLICATION, SocketId, testing};
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::data::eviction;
 use crate::shard::rebalance::coordinator::slot_moves::{Need, move_slots};
 use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
@@ -215,9 +215,9 @@ impl World {
                     }
                     // There is no stream to pause.
                     Message::Control(control) => match *control {
-                        Control::FlushedAll { answer, .. } => answer.send(&mut self.replication, Ok(())),
-                        Control::PauseStream(answer) => answer.send(&mut self.replication, None),
-                        Control::ResumeStream(answer) | Control::SlotsMoved { answer, .. } => {
+                        ControlRequest::FlushedAll { answer, .. } => answer.send(&mut self.replication, Ok(())),
+                        ControlRequest::PauseStream(answer) => answer.send(&mut self.replication, None),
+                        ControlRequest::ResumeStream(answer) | ControlRequest::SlotsMoved { answer, .. } => {
                             answer.send(&mut self.replication, ())
                         }
                         _ => {}

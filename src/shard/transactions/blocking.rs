@@ -21,7 +21,7 @@ use crate::resp::Args;
 use crate::runtime::Core;
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
 use crate::session::table::ClientTable;
-use crate::shard::control::{Acknowledged, Control};
+use crate::shard::control::{Acknowledged, ControlRequest};
 use crate::shard::pipeline::admission::redirect::redirect_error;
 use crate::shard::pipeline::call::Call;
 use crate::shard::push::pubsub::PubSub;
@@ -68,7 +68,7 @@ pub fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, nu
     let blocked = clients.get_mut(waiter.socket).and_then(|connection| connection.client.blocked.as_mut());
     match blocked.filter(|blocked| blocked.waiter == waiter) {
         Some(blocked) => blocked.ack_wait_id = Some(number),
-        None => send_to_control(io, Control::WaitOver(number)),
+        None => send_to_control(io, ControlRequest::WaitOver(number)),
     }
 }
 
@@ -179,7 +179,7 @@ impl Shard {
         let blocked = client.blocked.take()?;
         let waiter = blocked.waiter;
         if let Some(number) = blocked.ack_wait_id {
-            send_to_control(io, Control::WaitOver(number));
+            send_to_control(io, ControlRequest::WaitOver(number));
         }
         self.transactions.blocked.remove(waiter, blocked.until_ms);
         if self.slot_moves.postpones_notices() {

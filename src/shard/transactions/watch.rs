@@ -6,7 +6,7 @@ use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
-use crate::shard::mesh::tasks::Call;
+use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::slots::{SlotMap, slot_of};
 use crate::transaction::checkout::lock_key;
@@ -130,7 +130,7 @@ fn by_shard(watched: Vec<Watched>, slots: &SlotMap) -> Vec<Vec<Watched>> {
 }
 
 /// Runs WATCH in a slot that is migrating to another node key by key. The keys must still be here.
-async fn watch_in_open_slot(call: Rc<Call>, id: CommandId, new: Vec<Watched>) -> Result<Out, Error> {
+async fn watch_in_open_slot(call: Rc<TaskCall>, id: CommandId, new: Vec<Watched>) -> Result<Out, Error> {
     let (args, check, mut claims) = (call.args(), call.slot_check(id), Claims::new());
     call.here(|shard, _| {
         args.iter_from(1).for_each(|key| claims.add(lock_key(shard.data.keyspace().hasher().hash(key)), Mode::Shared));
@@ -140,7 +140,7 @@ async fn watch_in_open_slot(call: Rc<Call>, id: CommandId, new: Vec<Watched>) ->
 }
 
 /// Runs WATCH for remote or locked keys. Each owner answers once no change to them is in flight.
-async fn watch_everywhere(call: Rc<Call>, new: Vec<Watched>) -> Result<Out, Error> {
+async fn watch_everywhere(call: Rc<TaskCall>, new: Vec<Watched>) -> Result<Out, Error> {
     let mut all = Vec::new();
     for (shard, mut part) in by_shard(new, &call.slots()).into_iter().enumerate() {
         if part.is_empty() {
@@ -171,7 +171,7 @@ async fn watch_everywhere(call: Rc<Call>, new: Vec<Watched>) -> Result<Out, Erro
     call.ok()
 }
 
-pub async fn swap_db(call: Rc<Call>) -> Result<Out, Error> {
+pub async fn swap_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let index = |i: usize, what: &'static str| {
         parse_i64(args.get(i)).and_then(|n| i32::try_from(n).ok()).ok_or(Error::text(what))

@@ -15,7 +15,7 @@ use crate::rdb::frame::{Frame, decode_frame};
 use crate::rdb::{self, Reason, Record, Records, Text};
 use crate::runtime::REPLICATION;
 use crate::script::Libraries;
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::role::{Loading, Role};
 use crate::shard::scripts::Scripts;
@@ -128,7 +128,7 @@ impl Data {
         let loaded = self.load_parcel(env, scripts, id, parcel).map_err(|error| error.to_string());
         let delay =
             loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(env.config.key_load_delay, *keys, env.shards()));
-        let report = Control::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
+        let report = ControlRequest::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
         match (env.executor(), &mut self.load) {
             (Some((core, tasks)), Some(load)) if !delay.is_zero() => {
                 let now = Instant::now();

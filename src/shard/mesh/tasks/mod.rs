@@ -63,8 +63,6 @@ pub struct TaskCall {
     pub(in crate::shard) script_log: Cell<Option<LogBlock>>,
 }
 
-pub use TaskCall as Call;
-
 impl TaskCall {
     /// Creates a call for a script that holds the whole-node lock.
     pub(in crate::shard) fn of_script(
@@ -199,12 +197,14 @@ impl TaskCall {
         answer.await.ok_or(SHUTTING_DOWN)?
     }
 
-    /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to [`TaskCall::unlock`].
+    /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to
+    /// [`TaskCall::unlock`].
     pub async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
         self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
     }
 
-    /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to [`TaskCall::unlock`].
+    /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to
+    /// [`TaskCall::unlock`].
     pub async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
         if keys.len() == 0 {
             return Ok(None);

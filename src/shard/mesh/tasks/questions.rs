@@ -11,7 +11,7 @@ use slab::Slab;
 
 use crate::runtime::Core;
 use crate::runtime::task::Sender;
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::mesh::message::Job;
 use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
 
@@ -74,7 +74,7 @@ where
 }
 
 /// Queries the control executor, which may answer immediately or later. Yields `None` if the process exits first.
-pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> Control>(
+pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> ControlRequest>(
     core: &Rc<Core<Shard>>,
     question: F,
 ) -> impl Future<Output = Option<R>> + use<R, F> {

@@ -25,7 +25,7 @@ use crate::base::sys::SmallPagesGuard;
 use crate::commands::{Error, Outcome};
 use crate::runtime::{Core, ExecutorId};
 use crate::shard::barrier::lock_all;
-use crate::shard::control::Control;
+use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
 use crate::shard::rebalance::add_shards;
 use crate::shard::rebalance::slot_moves::{Obstacle, Phase, Step, TRANSFERS_PER_STEP, longest_step};
@@ -156,14 +156,14 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(),
         match step {
             Step::Move(slots) => {
                 move_keys(core, &slots).await;
-                ask_control(core, |answer| Control::SlotsMoved { slots, answer }).await;
+                ask_control(core, |answer| ControlRequest::SlotsMoved { slots, answer }).await;
             }
             Step::AddShards => add_shards::admit(core).await,
         }
         core.with(|shard, io| shard.end_transaction(io, lock));
     }
     // Resume the primary's stream first, because a replica's clients must see the writes that arrived meanwhile.
-    ask_control(core, Control::ResumeStream).await;
+    ask_control(core, ControlRequest::ResumeStream).await;
     on_all(core, |shard, io| shard.end_slot_move(io)).await;
     lock.map(drop)
 }
@@ -202,7 +202,7 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usiz
 /// Drains in-flight messages with an all-to-all round trip, and returns the greatest obstacle found. `holder` is the
 /// shard whose task holds all locks.
 async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
-    let mut found = ask_control(core, Control::PauseStream).await.flatten();
+    let mut found = ask_control(core, ControlRequest::PauseStream).await.flatten();
     let ask_all = |shard: usize| {
         let step = step.clone();
         let look = move |shard: &mut Shard, _: &mut ShardIo| shard.obstacle(&step, holder);

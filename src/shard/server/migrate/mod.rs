@@ -26,7 +26,7 @@ use crate::resp::{Out, OwnedArgs};
 use crate::shard::Env;
 use crate::shard::data::Data;
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
-use crate::shard::mesh::tasks::{Call, SHUTTING_DOWN, build_reply};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, build_reply};
 use crate::types::numbers::parse_u64;
 
 /// Interval at which CLIENT PAUSE checks whether keys are still in flight.
@@ -34,7 +34,7 @@ const PAUSE_POLL: Duration = Duration::from_millis(1);
 
 type Key = Vec<u8>;
 
-pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
+pub async fn migrate(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     let options = Options::parse(&args)?;
     let keys = options.keys.clone().map(|at| args.get(at));
@@ -61,7 +61,7 @@ pub async fn migrate(call: Rc<Call>, id: CommandId) -> Result<Out, Error> {
 
 /// Waits until no keys are in flight, or until the pause would be over. Used by CLIENT PAUSE, during which no key may
 /// be deleted.
-pub async fn await_transfers(call: &Call, until_ms: u64) {
+pub async fn await_transfers(call: &TaskCall, until_ms: u64) {
     while call
         .on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now_ms < until_ms)
         .await
@@ -72,7 +72,7 @@ pub async fn await_transfers(call: &Call, until_ms: u64) {
 }
 
 /// Groups `keys` by the shard that owns them.
-fn group_by_shard<'a>(call: &Call, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<Key>)> {
+fn group_by_shard<'a>(call: &TaskCall, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<Key>)> {
     let slots = call.slots();
     let mut owned = vec![Vec::new(); slots.shard_count()];
     keys.for_each(|key| owned[slots.shard_of_key(key)].push(key.to_vec()));
@@ -80,7 +80,7 @@ fn group_by_shard<'a>(call: &Call, keys: impl Iterator<Item = &'a [u8]>) -> Vec<
 }
 
 struct Transfer<'a> {
-    call: &'a Call,
+    call: &'a TaskCall,
     options: Options,
     /// The link to the target, opened for the first key that exists.
     lease: Option<Lease>,
@@ -155,7 +155,7 @@ impl Transfer<'_> {
 }
 
 /// Returns the target's endpoint, or `None` if the arguments are not a host and a port.
-fn endpoint(call: &Call, options: &Options) -> Option<Endpoint> {
+fn endpoint(call: &TaskCall, options: &Options) -> Option<Endpoint> {
     let args = call.args();
     Some(Endpoint {
         host: str::from_utf8(args.get(1)).ok()?.to_owned(),
@@ -165,7 +165,7 @@ fn endpoint(call: &Call, options: &Options) -> Option<Endpoint> {
     })
 }
 
-fn preamble(call: &Call, options: &Options, selected: Option<i64>) -> Pipeline {
+fn preamble(call: &TaskCall, options: &Options, selected: Option<i64>) -> Pipeline {
     let (args, mut commands) = (call.args(), Pipeline::default());
     if !options.credentials.is_empty() {
         let credentials = options.credentials.clone().map(|at| args.get(at));
@@ -177,14 +177,14 @@ fn preamble(call: &Call, options: &Options, selected: Option<i64>) -> Pipeline {
     commands
 }
 
-async fn exchange(call: &Call, lease: &Lease, commands: &Pipeline, timeout: Duration) -> Result<Replies, Error> {
+async fn exchange(call: &TaskCall, lease: &Lease, commands: &Pipeline, timeout: Duration) -> Result<Replies, Error> {
     let (sender, receiver) = call.core.tasks.oneshot();
     call.here(|shard, io| shard.migrate_pool.send(io, lease, commands, timeout, sender));
     receiver.await.ok_or(SHUTTING_DOWN)
 }
 
 /// Deletes locked keys, and propagates that as one DEL.
-async fn delete(call: &Call, keys: &[Key]) -> Outcome {
+async fn delete(call: &TaskCall, keys: &[Key]) -> Outcome {
     if keys.is_empty() {
         return Ok(());
     }
