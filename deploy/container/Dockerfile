@@ -2,8 +2,8 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN CARGO_PROFILE_RELEASE_STRIP=debuginfo cargo build --release --locked \
-    && deploy/container/rootfs.sh target/release/basalt /image \
+RUN CARGO_PROFILE_DIST_STRIP=debuginfo cargo build --profile dist --locked \
+    && deploy/container/rootfs.sh target/dist/basalt /image \
     && mkdir -p /volumes/data
 
 FROM scratch
