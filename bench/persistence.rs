@@ -178,7 +178,7 @@ fn main() -> Result<(), Error> {
     let only = ["always", "everysec", "start", "bgsave"].map(|name| matches.get_flag(name));
     let [always, everysec, start, bgsave] = only.map(|wanted| wanted || !only.contains(&true));
     let kinds = [Kind::Basalt(shards as usize), Kind::Redis];
-    stats::print_machine();
+    println!("{}", stats::machine());
     if always {
         appends(rounds, kinds, "always", 1)?;
     }

@@ -18,6 +18,7 @@ mod load;
 mod memory;
 mod peers;
 mod pubsub;
+mod report;
 mod rounds;
 mod scenarios;
 mod startup;
@@ -59,6 +60,7 @@ fn command() -> Command {
         .arg(flag("list", "List the scenarios"))
         .arg(flag("quick", "One round of a tenth of the requests: to see that everything works"))
         .arg(flag("syscalls", "Also count system calls per request, in separate runs (perf, else strace)"))
+        .arg(flag("report", "Instead: measure and rewrite the figures and the plot of bench/README.md"))
         .arg(flag("memory", "Instead: memory overhead per key, for a million keys"))
         .arg(flag("growth", "Instead: pings while twenty million keys are inserted"))
         .arg(flag("pubsub", "Instead: messages to subscribers"))
@@ -72,6 +74,7 @@ fn command() -> Command {
 }
 
 /// The command-line options.
+#[derive(Clone)]
 pub struct Options {
     pub rounds: usize,
     pub requests: Option<u64>,
@@ -107,7 +110,10 @@ fn run(matches: &ArgMatches) -> Result<(), Error> {
         return Ok(());
     }
     let peers = peers::find()?;
-    stats::print_machine();
+    println!("{}", stats::machine());
+    if matches.get_flag("report") {
+        return report::run(&options, &peers);
+    }
     if matches.get_flag("memory") {
         return memory::run(&options, &peers);
     }

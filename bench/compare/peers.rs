@@ -22,6 +22,8 @@ pub struct Peer {
     pub name: &'static str,
     pub kind: Kind,
     pub binary: PathBuf,
+    /// The name and version number, such as "redis 8.8.0".
+    pub version: String,
 }
 
 /// The CPUs on which a process may run.
@@ -53,7 +55,7 @@ pub fn program(variable: &str, name: &str) -> Option<PathBuf> {
 pub fn find() -> Result<Vec<Peer>, Error> {
     let basalt =
         std::env::var_os("BASALT_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_basalt")), PathBuf::from);
-    let mut peers = vec![Peer { name: "basalt", kind: Kind::Basalt, binary: basalt }];
+    let mut peers = vec![Peer::new("basalt", Kind::Basalt, basalt)?];
     let others = [
         ("redis", Kind::Redis, "REDIS_SERVER", "redis-server"),
         ("valkey", Kind::Redis, "VALKEY_SERVER", "valkey-server"),
@@ -61,15 +63,12 @@ pub fn find() -> Result<Vec<Peer>, Error> {
     ];
     for (name, kind, variable, file) in others {
         match program(variable, file) {
-            Some(binary) => peers.push(Peer { name, kind, binary }),
+            Some(binary) => peers.push(Peer::new(name, kind, binary)?),
             None => println!("not measured: {name} ({file} is not on PATH and {variable} is not set)"),
         }
     }
     for peer in &peers {
-        let out = Command::new(&peer.binary).arg("--version").stdin(Stdio::null()).output();
-        let out = out.map_err(|e| format!("{} cannot be run: {e}", peer.binary.display()))?;
-        let said = String::from_utf8_lossy(&out.stdout).lines().next().unwrap_or_default().to_owned();
-        println!("{:<10} {} ({said})", peer.name, peer.binary.display());
+        println!("{:<16} {}", peer.version, peer.binary.display());
     }
     Ok(peers)
 }
@@ -141,6 +140,14 @@ impl Drop for Running {
 }
 
 impl Peer {
+    fn new(name: &'static str, kind: Kind, binary: PathBuf) -> Result<Peer, Error> {
+        let out = Command::new(&binary).arg("--version").stdin(Stdio::null()).output();
+        let out = out.map_err(|e| format!("{} cannot be run: {e}", binary.display()))?;
+        let text = String::from_utf8_lossy(&out.stdout);
+        let number = text.split(|c: char| !c.is_ascii_digit() && c != '.').find(|word| word.contains('.'));
+        Ok(Peer { name, kind, binary, version: format!("{name} {}", number.unwrap_or("of unknown version")) })
+    }
+
     fn args(&self, setup: &Setup, port: u16, dir: &Path) -> Vec<String> {
         let text = |s: &str| s.to_owned();
         let mut args = match self.kind {

@@ -22,6 +22,8 @@ struct Scenario {
     factor: u64,
 }
 
+pub const PLOT_FILE: &str = "compare.svg";
+
 const BASE_REQUESTS: u64 = 500_000;
 
 const PINNED: Scenario = Scenario {
@@ -91,23 +93,28 @@ pub fn list() {
 
 /// One run of one server: the generator's report and the server's resource use.
 #[derive(Clone, Copy)]
-struct Sample {
-    load: Load,
-    cpu_us: f64,
+pub struct Sample {
+    pub load: Load,
+    pub cpu_us: f64,
     /// The fraction of CPU time spent in user mode.
     user_share: f64,
     rss_mib: f64,
 }
 
-struct Row<'a> {
+/// The runs of one server in one scenario.
+pub struct Row<'a> {
     scenario: &'static Scenario,
-    peer: &'a Peer,
+    pub peer: &'a Peer,
     samples: Vec<Sample>,
     calls: Option<Calls>,
 }
 
 impl Row<'_> {
-    fn median(&self, of: fn(&Sample) -> f64) -> f64 {
+    pub fn scenario_name(&self) -> &'static str {
+        self.scenario.name
+    }
+
+    pub fn median(&self, of: fn(&Sample) -> f64) -> f64 {
         median(&self.samples.iter().map(of).collect::<Vec<_>>())
     }
 }
@@ -165,10 +172,23 @@ fn measure(scenario: &Scenario, peer: &Peer, generator: &Generator, options: &Op
 }
 
 pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+    let is_chosen =
+        |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part.as_str()));
+    let rows = measure_all(options, peers, is_chosen)?;
+    print(&rows, options);
+    plot(&rows, |name| name)
+}
+
+/// Runs the chosen scenarios against every peer, interleaved within each round.
+pub fn measure_all<'a>(
+    options: &Options,
+    peers: &'a [Peer],
+    is_chosen: impl Fn(&str) -> bool,
+) -> Result<Vec<Row<'a>>, Error> {
     let generator = Generator::find()?;
     let chosen: Vec<&'static Scenario> = SCENARIOS
         .iter()
-        .filter(|s| options.only.is_empty() || options.only.iter().any(|name| s.name.contains(name.as_str())))
+        .filter(|s| is_chosen(s.name))
         .filter(|s| generator.can_do(s.endpoints.then_some(s.shards)))
         .collect();
     if chosen.is_empty() {
@@ -209,8 +229,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
             row.calls = count_calls(&running, || generator.run(&row.scenario.job(running.port, options)))?;
         }
     }
-    print(&rows, options);
-    plot(&rows)
+    Ok(rows)
 }
 
 fn print(rows: &[Row], options: &Options) {
@@ -263,11 +282,13 @@ fn print(rows: &[Row], options: &Options) {
     }
 }
 
-fn plot(rows: &[Row]) -> Result<(), Error> {
+/// Plots the CPU time per request. `label` maps a scenario's name to its caption.
+pub fn plot(rows: &[Row], label: fn(&str) -> &str) -> Result<(), Error> {
     let mut groups: Vec<Group> = Vec::new();
     for row in rows {
-        if groups.last().is_none_or(|group| group.name != row.scenario.name) {
-            groups.push(Group { name: row.scenario.name.to_owned(), bars: Vec::new() });
+        let name = label(row.scenario.name);
+        if groups.last().is_none_or(|group| group.name != name) {
+            groups.push(Group { name: name.to_owned(), bars: Vec::new() });
         }
         let cpu = row.median(|s| s.cpu_us);
         let user = row.median(|s| s.user_share);
@@ -277,7 +298,7 @@ fn plot(rows: &[Row]) -> Result<(), Error> {
         }
     }
     let note = "median over the rounds; dark: user, light: system";
-    bars("compare.svg", "CPU µs per request", note, &groups)
+    bars(PLOT_FILE, "CPU µs per request", note, &groups)
 }
 
 /// System calls per request.

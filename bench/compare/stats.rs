@@ -36,6 +36,13 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Returns the table in Markdown.
+    pub fn markdown(&self) -> String {
+        let mut lines: Vec<String> = self.rows.iter().map(|row| format!("| {} |\n", row.join(" | "))).collect();
+        lines.insert(1, format!("{}|\n", "|---".repeat(self.rows[0].len())));
+        lines.concat()
+    }
+
     /// Prints the table. The first `text_columns` columns are left-aligned, the others right-aligned.
     pub fn print(&self, text_columns: usize) {
         let columns = self.rows[0].len();
@@ -64,12 +71,14 @@ impl Table {
     }
 }
 
-/// Prints the CPU model, CPU count and kernel version, which the results depend on.
-pub fn print_machine() {
+/// Returns the CPU model, CPU count and kernel version, which the results depend on.
+pub fn machine() -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpuinfo = read("/proc/cpuinfo");
     let model =
         cpuinfo.lines().find_map(|l| l.strip_prefix("model name")?.split_once(": ")).map_or("?", |(_, name)| name);
     let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
-    println!("{cpus} CPUs ({model}), Linux {}", read("/proc/sys/kernel/osrelease").trim());
+    let release = read("/proc/sys/kernel/osrelease");
+    let version: Vec<&str> = release.trim().split(['.', '-']).take(2).collect();
+    format!("{cpus} CPUs ({model}), Linux {}", version.join("."))
 }

@@ -25,7 +25,7 @@ const COLOURS: [(&str, &str); 4] =
     [("#1f5f8b", "#8fbcd9"), ("#b5412d", "#e2a598"), ("#3d7a45", "#a3cfa8"), ("#7a5c99", "#c3b1d6")];
 const BAR: f64 = 16.0;
 const GAP: f64 = 14.0;
-const LEFT: f64 = 130.0;
+const LEFT: f64 = 160.0;
 const WIDE: f64 = 560.0;
 const TOP: f64 = 60.0;
 
@@ -107,8 +107,13 @@ pub fn lines(file: &str, title: &str, note: &str, lines: &[Line]) -> Result<(), 
     save(file, LEFT + WIDE + 130.0, TOP + HIGH + 30.0, &body)
 }
 
+/// Returns the folder that receives the plots.
+pub fn folder() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/bench")
+}
+
 fn save(file: &str, wide: f64, high: f64, body: &str) -> Result<(), Error> {
-    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/bench");
+    let dir = folder();
     fs::create_dir_all(&dir)?;
     let path = dir.join(file);
     let svg = format!(

@@ -112,7 +112,7 @@ pub fn name(kind: Kind) -> String {
 
 fn run(matches: &ArgMatches) -> Result<(), Error> {
     let options = Options::of(matches);
-    stats::print_machine();
+    println!("{}", stats::machine());
     let only: Vec<&str> =
         ["sync", "steady", "failover", "cluster"].into_iter().filter(|name| matches.get_flag(name)).collect();
     let wanted = |name: &str| only.is_empty() || only.contains(&name);
