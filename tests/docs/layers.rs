@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 /// The folders of `src`, from the top down, as the table lists them.
 fn layers(readme: &str) -> Vec<&str> {
-    let rows = readme.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+    let table = readme.split_once("| folder |").expect("the table of layers").1;
+    let rows =
+        table.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     rows.map(|(folder, _)| folder).collect()
 }
 
@@ -41,7 +43,7 @@ fn used(code: &str) -> impl Iterator<Item = &str> {
 fn no_folder_uses_one_above_it() {
     let source = super::root().join("src");
     let readme = fs::read_to_string(source.join("README.md")).expect("src/README.md");
-    let floors = layers(&readme);
+    let order = layers(&readme);
     let mut files: Vec<PathBuf> = Vec::new();
     super::sources(&source, &mut files);
     // These two files only declare modules.
@@ -51,12 +53,12 @@ fn no_folder_uses_one_above_it() {
     let mut wrong = Vec::new();
     for path in &files {
         let from = folder(&source, path);
-        let Some(own) = floors.iter().position(|floor| *floor == from) else {
+        let Some(own) = order.iter().position(|layer| *layer == from) else {
             wrong.push(format!("src/README.md does not say what {from} is"));
             continue;
         };
         for to in used(&code(path)).filter(|to| *to != from) {
-            let is_below = floors.iter().position(|floor| *floor == to).is_some_and(|other| other > own);
+            let is_below = order.iter().position(|layer| *layer == to).is_some_and(|other| other > own);
             if !is_below {
                 wrong.push(format!("{} uses {to}, which is not below {from}", path.display()));
             }
@@ -82,7 +84,7 @@ fn only_the_runtime_and_one_module_call_libc() {
 fn the_walks_pass_functions_that_are_there() {
     let source = super::root().join("src");
     let readme = fs::read_to_string(source.join("README.md")).expect("src/README.md");
-    let walks = readme.split("\n## ").find(|part| part.starts_with("Three walks")).expect("the walks");
+    let walks = readme.split("\n## ").find(|part| part.starts_with("Walks")).expect("the walks");
     let (mut text, mut file, mut checked) = (String::new(), "", 0);
     for word in walks.split('`').skip(1).step_by(2) {
         if word.ends_with(".rs") {
@@ -90,7 +92,7 @@ fn the_walks_pass_functions_that_are_there() {
             text = fs::read_to_string(source.join(file))
                 .unwrap_or_else(|error| panic!("src/README.md names {file}: {error}"));
         } else if word.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
-            let is_there = ['(', '<'].iter().any(|behind| text.contains(&format!("fn {word}{behind}")));
+            let is_there = ['(', '<'].iter().any(|next| text.contains(&format!("fn {word}{next}")));
             assert!(is_there, "src/README.md names {word} in {file}, which has no such function");
             checked += 1;
         }
