@@ -180,7 +180,7 @@ struct Rally {
 impl Rally {
     fn serve(&mut self, io: &mut Io<Message>, balls: u64) {
         self.unserved -= balls;
-        (0..balls).for_each(|_| io.post(runtime::REPLICATION, Message::Ball));
+        (0..balls).for_each(|_| io.post(runtime::CONTROL, Message::Ball));
     }
 }
 

@@ -25,7 +25,7 @@ use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
 use crate::runtime;
-use crate::runtime::{Cpus, DriverKind, Executors, Members, REPLICATION, Seat, executor_bytes, file_limit};
+use crate::runtime::{CONTROL, Cpus, DriverKind, Executors, Members, Seat, executor_bytes, file_limit};
 use crate::sentinel;
 use crate::sentinel::driver::Watcher;
 use crate::shard::rebalance::add_shards;
@@ -149,7 +149,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
         move |seat: Seat<'_, Message>| {
             let id = seat.id();
             let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
-            if id == REPLICATION {
+            if id == CONTROL {
                 let (signals, watcher, found, cluster) =
                     with_locked(&control_state, Option::take).expect("there is only one control executor");
                 if let Some((machine, store)) = watcher {

@@ -10,7 +10,7 @@ use super::model::Model;
 
 /// The best count has the lowest CPU time per request among the counts that reach this fraction of the highest
 /// throughput.
-const ENOUGH: f64 = 0.94;
+const NEAR_PEAK_THROUGHPUT: f64 = 0.94;
 /// The factor by which an open-loop demand is raised before the prediction, so that the chosen count drops no requests.
 const OPEN_HEADROOM: f64 = 1.08;
 /// Distances between two shard counts, as the logarithm of their ratio. The weight of a measurement falls to 1/e over
@@ -137,7 +137,7 @@ fn correction(errors: &[Performance], weights: &[f64]) -> Performance {
 }
 
 fn shortfalls(mut curve: Vec<Performance>) -> Vec<Performance> {
-    let enough = ENOUGH * curve.iter().map(|point| point.rate).fold(0.0, f64::max);
+    let enough = NEAR_PEAK_THROUGHPUT * curve.iter().map(|point| point.rate).fold(0.0, f64::max);
     let quick = curve.iter().filter(|point| point.rate >= enough);
     let best = *quick.min_by(|a, b| a.cost.total_cmp(&b.cost)).unwrap_or(&curve[0]);
     for point in &mut curve {

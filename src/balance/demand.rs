@@ -99,7 +99,9 @@ impl Demand {
         let weight = (unserved(low) / (unserved(low) - unserved(high))).min(to_ceiling).clamp(0.0, 1.0);
         let between = |metric: fn(&Point) -> f64| metric(low) + weight * (metric(high) - metric(low));
         let even = match self.kind {
-            Kind::Generator => (between(|point| point.even.0), between(|point| point.even.1)),
+            Kind::Generator => {
+                (between(|point| point.regular_arrival_extra.0), between(|point| point.regular_arrival_extra.1))
+            }
             Kind::Closed | Kind::Open => (0.0, 0.0),
         };
         Point {
@@ -109,7 +111,7 @@ impl Demand {
             cost: between(|point| point.cost) + even.1,
             batches: between(|point| point.batches),
             parks: between(|point| point.parks) + even.0,
-            even: (0.0, 0.0),
+            regular_arrival_extra: (0.0, 0.0),
         }
     }
 

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use super::{Decision, PATIENCE, REGRET_MS, Sample, move_ms};
+use super::{Decision, MIN_LOAD_AGE_PER_MOVE_TIME, REGRET_MS, Sample, move_ms};
 use crate::slots::{SLOTS, SlotMap};
 
 /// The number of sampled commands per active shard that completes a batch.
@@ -22,7 +22,7 @@ const BATCH_LIMIT: usize = 16 * 1024;
 /// The share of heat that is assumed to be uniform, so that slots without samples are spread too.
 const EVEN_SHARE: f64 = 0.05;
 /// The factor by which a new map must reduce the heat of the hottest shard.
-const RELIEF: f64 = 1.3;
+const MIN_RELIEF_FACTOR: f64 = 1.3;
 /// A new map that misses [`MIN_RELIEF_FACTOR`] is still accepted if it relieves the hottest shard at all and multiplies
 /// the heat in isolated slots by this factor. The factor is large so that two similarly hot slots do not take turns
 /// being isolated.
@@ -34,7 +34,7 @@ pub const MIN_SHARDS_TO_ISOLATE: usize = 2;
 const SLOW_MICROS: u32 = 200;
 /// The hottest slot is *disturbing* (it delays commands on other slots) once its slow commands take this share of a
 /// shard's time. It keeps that status for `DISTURBING_MS`.
-const DISTURBING: f64 = 0.2;
+const DISTURBING_TIME_SHARE: f64 = 0.2;
 const DISTURBING_MS: u64 = 10_000;
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub struct Heat {
     /// When borders last moved. `cooldown_ms` is the wait before the next move, and doubles while the heat keeps
     /// shifting.
     moved_ms: u64,
-    rest_ms: u64,
+    cooldown_ms: u64,
     /// The slot that is hottest in both batches.
     hottest: Option<u16>,
     /// The last disturbing slot, and the time at which that status expires.
@@ -76,7 +76,7 @@ impl Heat {
         let active = sample.active;
         let is_enough = self.batch.len() >= (BATCH_PER_SHARD * active).min(BATCH_LIMIT)
             || self.batch_micros >= BATCH_MICROS_PER_SHARD * active as u64;
-        if is_enough && self.batch_ms >= BATCH_MS.max(PATIENCE * move_ms(sample.transfers, 1, 2)) {
+        if is_enough && self.batch_ms >= BATCH_MS.max(MIN_LOAD_AGE_PER_MOVE_TIME * move_ms(sample.transfers, 1, 2)) {
             self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
             (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
             let [older, newer] =
@@ -112,12 +112,15 @@ impl Heat {
     /// Returns a decision to move the borders between the active shards, if that is an improvement.
     pub fn rebalance(&mut self, sample: &Sample, current: &SlotMap) -> Option<Decision> {
         let (active, rested_ms) = (sample.active, sample.now_ms.saturating_sub(self.moved_ms));
-        if !std::mem::take(&mut self.is_fresh) || rested_ms < self.rest_ms {
+        if !std::mem::take(&mut self.is_fresh) || rested_ms < self.cooldown_ms {
             return None;
         }
         let slots = self.improve(current, active)?;
-        self.rest_ms =
-            if rested_ms < self.rest_ms + REGRET_MS { (2 * self.rest_ms).clamp(BATCH_MS, 5 * REGRET_MS) } else { 0 };
+        self.cooldown_ms = if rested_ms < self.cooldown_ms + REGRET_MS {
+            (2 * self.cooldown_ms).clamp(BATCH_MS, 5 * REGRET_MS)
+        } else {
+            0
+        };
         self.moved_ms = sample.now_ms;
         let [old, new] = [current, &slots].map(|map| 100.0 * self.newer.peak(map));
         Some(Decision {
@@ -134,7 +137,8 @@ impl Heat {
         let plan = self.older.plan(active, map.shard_count(), &self.large);
         let is_better = |profile: &Profile| {
             let (old, new) = (profile.peak(map), profile.peak(&plan));
-            old > RELIEF * new || (old > new && profile.isolated(&plan) > MORE_ISOLATED * profile.isolated(map))
+            old > MIN_RELIEF_FACTOR * new
+                || (old > new && profile.isolated(&plan) > MORE_ISOLATED * profile.isolated(map))
         };
         (is_better(&self.newer) && is_better(&self.older)).then_some(plan)
     }
@@ -151,7 +155,7 @@ fn disturbs(slot: u16, sample: &Sample) -> bool {
     // commands. The margin is needed because the counter covers a slightly different interval.
     let has_others = sample.heat.iter().any(|(sampled, _)| *sampled != slot)
         || sample.total.commands * seconds > 1.1 * slow().count() as f64 + 0.5;
-    share >= DISTURBING && has_others
+    share >= DISTURBING_TIME_SHARE && has_others
 }
 
 /// A pinned slot with its shard and its share of the heat.
@@ -225,7 +229,7 @@ impl Profile {
         let mut shares = vec![0.0f64; active];
         // Skip slots without samples: their share is at most `1 / SLOTS`.
         for Pin { shard, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {
-            if shares[*shard] > 0.0 && shares[*shard] + *share > RELIEF / active as f64 {
+            if shares[*shard] > 0.0 && shares[*shard] + *share > MIN_RELIEF_FACTOR / active as f64 {
                 *shard = (0..active).min_by(|a, b| shares[*a].total_cmp(&shares[*b])).unwrap_or(*shard);
             }
             shares[*shard] += *share;

@@ -4,9 +4,9 @@ use std::fmt;
 use std::ops::Range;
 
 /// The time constant of the moving averages: older samples fade out over about this time.
-const MEMORY_MS: u64 = 2_000;
+const AVERAGING_MS: u64 = 2_000;
 /// The ratio above which a difference between two values is not noise.
-const DIFFERENT: f64 = 1.6;
+const SIGNIFICANT_RATIO: f64 = 1.6;
 /// The number of consecutive outlier samples that indicates a new load. No decision is made on fewer samples.
 const STEP_SAMPLES: u32 = 3;
 /// A load has receded when its throughput is below this fraction of its earlier value.
@@ -162,8 +162,8 @@ impl Load {
 
     /// Returns whether clearly more clients are queueing than under `other`, or the shards have clearly less idle time.
     pub fn is_more_crowded_than(&self, other: &Load) -> bool {
-        self.total.queued + 1.0 > DIFFERENT * (other.total.queued + 1.0)
-            || other.idle_share() + SATURATED > DIFFERENT * (self.idle_share() + SATURATED)
+        self.total.queued + 1.0 > SIGNIFICANT_RATIO * (other.total.queued + 1.0)
+            || other.idle_share() + SATURATED > SIGNIFICANT_RATIO * (self.idle_share() + SATURATED)
     }
 
     pub fn is_saturated(&self) -> bool {
@@ -188,7 +188,7 @@ impl Load {
         self.active = sample.active;
         self.samples = self.samples.saturating_add(1);
         self.age_ms += sample.elapsed_ms;
-        let weight = (sample.elapsed_ms as f64 / self.age_ms.min(MEMORY_MS) as f64).min(1.0);
+        let weight = (sample.elapsed_ms as f64 / self.age_ms.min(AVERAGING_MS) as f64).min(1.0);
         let before = std::mem::take(&mut self.total);
         self.total.add(&before, 1.0 - weight);
         self.total.add(&sample.total, weight);
@@ -247,5 +247,5 @@ impl Window {
 }
 
 fn is_near(a: f64, b: f64) -> bool {
-    a.max(b) <= DIFFERENT * a.min(b)
+    a.max(b) <= SIGNIFICANT_RATIO * a.min(b)
 }

@@ -41,7 +41,7 @@ const CONTENTION_MS: u64 = 10_000;
 /// cycle.
 const TRANSFERS_PER_MS: u64 = 1_000;
 /// A load must have lasted this many times as long as the move that it would trigger.
-const PATIENCE: u64 = 4;
+const MIN_LOAD_AGE_PER_MOVE_TIME: u64 = 4;
 /// The pause after a failed move. It doubles with each further failure.
 const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
 
@@ -182,7 +182,7 @@ impl Balancer {
         }
         let is_lull = shards < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
         if shards == active
-            || load.age_ms < PATIENCE * move_ms(sample.transfers, active, shards)
+            || load.age_ms < MIN_LOAD_AGE_PER_MOVE_TIME * move_ms(sample.transfers, active, shards)
             || (reason == Reason::Contention && now_ms < self.needed_ms + CONTENTION_MS)
             || (is_lull && now_ms < self.needed_ms + self.hold_ms)
         {

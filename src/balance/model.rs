@@ -63,7 +63,7 @@ pub struct Point {
     pub parks: f64,
     /// The extra wake-ups and CPU seconds per round if rounds arrive at regular intervals instead of at random. Regular
     /// arrivals find a shard asleep more often.
-    pub even: (f64, f64),
+    pub regular_arrival_extra: (f64, f64),
 }
 
 impl Model {
@@ -86,7 +86,7 @@ impl Model {
     /// Returns the operating points for a shard count. They are densest where queueing begins.
     pub fn supply(&self, shards: usize) -> Supply {
         let layout = Layout::new(*self, shards as f64);
-        let unit = layout.homes / 4.0;
+        let unit = layout.shards_with_clients / 4.0;
         let step = (self.clients / unit).ln_1p() / (POINTS - 1) as f64;
         std::array::from_fn(|at| layout.point(unit * (step * at as f64).exp_m1()))
     }
@@ -99,8 +99,8 @@ struct Layout {
     /// `shards_with_clients` is the number of shards that have client connections. `coalescing` is 1 if they have
     /// enough connections each to coalesce events (see [`GATHERING_CLIENTS`]), 0 if not, and fractional at the
     /// threshold.
-    homes: f64,
-    gathers: f64,
+    shards_with_clients: f64,
+    coalescing: f64,
     /// The share of the commands that goes to the hottest shard, and to each other shard. `misses` holds, in the same
     /// order, the logarithm of the probability that a round has no command for that shard.
     shares: [f64; 2],
@@ -155,8 +155,8 @@ impl Layout {
         Layout {
             model,
             shards,
-            homes,
-            gathers: (clients / homes + 1.0 - GATHERING_CLIENTS).clamp(0.0, 1.0),
+            shards_with_clients: homes,
+            coalescing: (clients / homes + 1.0 - GATHERING_CLIENTS).clamp(0.0, 1.0),
             shares: [hottest, share],
             misses,
             crosses,
@@ -172,7 +172,7 @@ impl Layout {
     }
 
     fn point(&self, present: f64) -> Point {
-        let Layout { shards, homes, shares: [hottest, share], crosses, .. } = *self;
+        let Layout { shards, shards_with_clients: homes, shares: [hottest, share], crosses, .. } = *self;
         let Model { clients, pipeline, executing, costs: [read_write, wake_up, batch, hop, _], .. } = self.model;
         // A round stays at the node for several event-loop ticks. Rounds that a shard reads in the same tick share
         // their batches to other shards.
@@ -198,16 +198,17 @@ impl Layout {
             cost: work + parks * wake_up,
             batches,
             parks,
-            even: (even - parks, (even - parks) * wake_up),
+            regular_arrival_extra: (even - parks, (even - parks) * wake_up),
         }
     }
 
     /// Returns the latency of a round. `queue` is the bottleneck's service time for all clients at the node.
     fn time_at_node(&self, queue: f64) -> f64 {
         if self.shards == 1.0 {
-            return queue.max(self.unloaded_latency + 0.6 * GATHERING * self.gathers);
+            return queue.max(self.unloaded_latency + 0.6 * GATHERING * self.coalescing);
         }
-        let (alone, others) = (self.unloaded_latency + 0.6 * GATHERING * self.gathers, 1.0 - 1.0 / self.model.clients);
+        let (alone, others) =
+            (self.unloaded_latency + 0.6 * GATHERING * self.coalescing, 1.0 - 1.0 / self.model.clients);
         let wait = self.early * others * queue;
         wait + alone * (1.0 + others * ((queue - wait) / alone).powf(self.knee)).powf(1.0 / self.knee)
     }
@@ -217,7 +218,7 @@ impl Layout {
     fn parks(&self, rate: f64, work: f64, batches: f64, together: f64) -> [f64; 2] {
         let (idle, waking) = ((1.0 - rate * work).max(1e-9), rate * self.model.costs[1]);
         let events = 1.0 + batches + batches.min(self.crosses);
-        let events = events / (1.0 + 0.36 * self.gathers * (GATHERING * rate * events).min(3.0));
+        let events = events / (1.0 + 0.36 * self.coalescing * (GATHERING * rate * events).min(3.0));
         let bunched = (together * together.sqrt()).sqrt();
         self.overlap.map(|overlap| {
             let asleep = idle.powf(overlap) / (1.0 + events * waking * overlap * (1.57 + 0.47 * self.width));

@@ -90,7 +90,7 @@ pub struct CountChooser {
     probed: Load,
     yielded: Load,
     /// The last time at which the machine was not slower than at the end of the search. See [`SLOWDOWN_MS`].
-    fast_ms: u64,
+    last_full_speed_ms: u64,
     /// The measurement with the highest throughput before a recent increase in the shard count. It is kept for
     /// [`TRIAL_MS`], to detect that the increase did harm.
     baseline: Option<Load>,
@@ -112,7 +112,7 @@ impl CountChooser {
             self.cause = if load.active > 1 && load.covers(&self.outgrown) { Cause::Revision } else { Cause::NewLoad };
         }
         if !self.settled.is_some_and(|settled| load.is_slowed_from(&settled)) {
-            self.fast_ms = now_ms;
+            self.last_full_speed_ms = now_ms;
         }
         let (shards, reason) = self.target_count(load, hot, now_ms, max_shards);
         if let Some(before) = self.failed_growth(load, shards).filter(|_| reason != Reason::Contention) {
@@ -250,7 +250,7 @@ impl CountChooser {
     fn revise(&self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> usize {
         let (active, is_rejected) = (load.active, self.has_rejected_growth(load));
         let has_receded = self.settled.is_some_and(|settled| !load.covers(&settled));
-        let is_drift = (1..SLOWDOWN_MS).contains(&(now_ms - self.fast_ms));
+        let is_drift = (1..SLOWDOWN_MS).contains(&(now_ms - self.last_full_speed_ms));
         let may_grow = active < max_shards && !is_drift && !(is_rejected && self.cause == Cause::Recheck);
         if !may_grow && !has_receded {
             return active;

@@ -43,7 +43,7 @@ pub enum Election {
     /// The primary has failed, but this replica is not eligible for automatic failover.
     Ineligible,
     /// Waits for the offsets of the other replicas.
-    Surveying {
+    CollectingOffsets {
         since_ms: u64,
     },
     Waiting {
@@ -134,10 +134,10 @@ impl Cluster {
                 let is_due = self.clock.is_due(since_ms + self.delay_ms(primary));
                 return if is_due { self.ask_for_votes(0) } else { Election::Waiting { since_ms } };
             }
-            Some(Election::Surveying { since_ms }) => {
+            Some(Election::CollectingOffsets { since_ms }) => {
                 let is_complete = self.rivals(primary).all(|node| node.ping_sent_ms.is_none() || !node.is_linked());
                 if !is_complete && !self.clock.is_due(since_ms + SURVEY_MS) {
-                    return Election::Surveying { since_ms };
+                    return Election::CollectingOffsets { since_ms };
                 }
                 let (delay_ms, rank, offset) = (self.delay_ms(primary), self.rank(primary), self.myself().offset);
                 info!("Start of election delayed for {delay_ms} milliseconds (rank #{rank}, offset {offset}).");
@@ -145,7 +145,7 @@ impl Cluster {
             }
             None | Some(Election::Polling { .. } | Election::Ineligible | Election::Asking(_)) => {
                 self.table[primary].replicas.clone().into_iter().for_each(|replica| self.ping(replica, Vec::new()));
-                Election::Surveying { since_ms: self.now() }
+                Election::CollectingOffsets { since_ms: self.now() }
             }
         };
         self.prepare(primary, Some(next))

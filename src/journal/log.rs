@@ -113,7 +113,11 @@ pub struct Sequencer {
 }
 
 /// The limit on bytes waiting for the control executor. Above it, writing clients are not read until half is merged.
-pub const BEHIND_BYTES: usize = 16 << 20;
+pub const BACKPRESSURE_BYTES: usize = 16 << 20;
+
+/// Former name of [`BACKPRESSURE_BYTES`].
+#[deprecated(note = "use `BACKPRESSURE_BYTES`")]
+pub const BEHIND_BYTES: usize = BACKPRESSURE_BYTES;
 
 impl Sequencer {
     /// Returns the number of the next batch. All earlier batches are closed.
@@ -124,7 +128,7 @@ impl Sequencer {
     /// Records that the control executor has merged `bytes`. Returns whether waiting shards must be notified.
     pub fn merged(&self, bytes: usize) -> bool {
         let left = self.unmerged_bytes.fetch_sub(bytes, Ordering::SeqCst) - bytes;
-        left <= BEHIND_BYTES / 2
+        left <= BACKPRESSURE_BYTES / 2
             && self.waited_for.load(Ordering::SeqCst)
             && self.waited_for.swap(false, Ordering::SeqCst)
     }
@@ -135,7 +139,7 @@ impl Sequencer {
 
     /// Whether writers must pause, because too much is unmerged or the disk is lagging.
     pub fn must_pause_writers(&self) -> bool {
-        self.unmerged_bytes.load(Ordering::Relaxed) > BEHIND_BYTES || self.held.load(Ordering::Relaxed)
+        self.unmerged_bytes.load(Ordering::Relaxed) > BACKPRESSURE_BYTES || self.held.load(Ordering::Relaxed)
     }
 
     /// Pauses or resumes writers and returns the previous setting.
@@ -146,7 +150,7 @@ impl Sequencer {
     /// Whether paused writers must keep waiting. If so, [`Sequencer::merged`] reports when to check again.
     pub fn must_keep_waiting(&self) -> bool {
         self.waited_for.store(true, Ordering::SeqCst);
-        self.unmerged_bytes.load(Ordering::SeqCst) > BEHIND_BYTES / 2 || self.held.load(Ordering::SeqCst)
+        self.unmerged_bytes.load(Ordering::SeqCst) > BACKPRESSURE_BYTES / 2 || self.held.load(Ordering::SeqCst)
     }
 }
 
@@ -360,7 +364,7 @@ mod tests {
         let sequencer = Sequencer::default();
         let mut log = Log::default();
         log.set_enabled(true);
-        let part = vec![b'x'; BEHIND_BYTES / 4];
+        let part = vec![b'x'; BACKPRESSURE_BYTES / 4];
         for _ in 0..5 {
             log.enter(1, |batch| batch.append(0, &part));
             assert!(log.close(&sequencer).is_some());

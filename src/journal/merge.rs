@@ -4,7 +4,7 @@
 //! - Batches come out in ascending order without a gap: an early batch waits for its predecessors.
 //! - Every number arrives exactly once. A duplicate means that two shards got the same position in the order. Nothing
 //!   after it could be trusted, so the process exits.
-//! - The waiting batches are bounded by `log::BEHIND_BYTES`, because each batch has at least one command.
+//! - The waiting batches are bounded by `log::BACKPRESSURE_BYTES`, because each batch has at least one command.
 //!
 //! Knows nothing about offsets or replicas.
 
@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use super::log::LogBatch;
 
-/// How far ahead of the next number a batch may be. Even [`super::log::BEHIND_BYTES`] of the smallest batches
+/// How far ahead of the next number a batch may be. Even [`super::log::BACKPRESSURE_BYTES`] of the smallest batches
 /// stay far below it, so only a corrupt number reaches it.
 const MAX_AHEAD: u64 = 1 << 22;
 

@@ -65,7 +65,7 @@ impl Resolver {
     }
 
     /// Cancels the lookup of `name` if it has not started yet.
-    pub fn forget(&mut self, name: &str) {
+    pub fn cancel(&mut self, name: &str) {
         self.waiting.retain(|waiting| waiting != name);
     }
 

@@ -191,7 +191,7 @@ fn detach() -> Result<Launcher, DaemonError> {
         Forked::Parent => {
             drop(launcher);
             // Skip the exit handlers, which belong to the child.
-            sys::exit_immediately(relay(report))
+            sys::exit_immediately(wait_for_startup(report))
         }
     }
     let launcher = Launcher(launcher);
@@ -211,7 +211,7 @@ fn detach_from_terminal(null: &fs::File) -> Result<(), DaemonError> {
 }
 
 /// Waits for the child's start-up result, prints any error, and returns the exit code.
-fn relay(mut report: PipeReader) -> i32 {
+fn wait_for_startup(mut report: PipeReader) -> i32 {
     let mut message_bytes = Vec::new();
     match report.read_to_end(&mut message_bytes) {
         Ok(_) if message_bytes == READY => return 0,

@@ -40,7 +40,11 @@ const LAZY_SYNC_BYTES: u64 = 32 << 20;
 /// A write or sync that takes longer than this pauses writers.
 const LATE_SYNC: Duration = Duration::from_secs(2);
 /// The limit on bytes held in memory for the I/O threads.
-pub const MOST_WAITING_BYTES: u64 = 64 << 20;
+pub const MAX_PENDING_BYTES: u64 = 64 << 20;
+
+/// Former name of [`MAX_PENDING_BYTES`].
+#[deprecated(note = "use `MAX_PENDING_BYTES`")]
+pub const MOST_WAITING_BYTES: u64 = MAX_PENDING_BYTES;
 /// Replicas normally receive a command only after it is written to the file. If a write takes longer than this, they
 /// receive it anyway.
 const SLOW_WRITE: Duration = Duration::from_millis(200);
@@ -222,7 +226,7 @@ impl AofWriter {
     pub fn is_lagging(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
         let is_slow = self.in_flight.front().is_some_and(|flight| flight.began.elapsed() > LATE_SYNC);
-        is_slow || (self.follows && self.has_base && unwritten > MOST_WAITING_BYTES)
+        is_slow || (self.follows && self.has_base && unwritten > MAX_PENDING_BYTES)
     }
 
     /// Returns the number of stream bytes that are not synced yet.

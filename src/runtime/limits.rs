@@ -24,13 +24,13 @@ pub const SHARED_BUFFER_BYTES: usize = 16 * 1024;
 pub const READY_EVENTS: usize = 1024;
 /// The number of connections that the epoll driver accepts per listener and tick, so that a connection storm does not
 /// delay existing clients.
-pub const ACCEPTS_A_TICK: usize = 64;
+pub const ACCEPTS_PER_TICK: usize = 64;
 /// The capacity of a mailbox. Further messages wait in the sender's outbox.
 pub const MAILBOX_MESSAGES: usize = 1024;
 /// Capacity of a mailbox when it is first used.
 pub const FIRST_MAILBOX_MESSAGES: usize = 4;
 /// The number of messages taken from one mailbox per tick, so that one sender cannot starve the sockets.
-pub const MESSAGES_A_TICK: usize = 256;
+pub const MESSAGES_PER_TICK: usize = 256;
 /// The maximum number of buffers in one vectored send (the kernel's UIO_MAXIOV).
 pub const SEND_PIECES: usize = 1024;
 /// The maximum bytes per send operation. Larger output is split, so that the service can see a slow reader's progress.
@@ -38,12 +38,24 @@ pub const SEND_BYTES: usize = 256 * 1024;
 /// The number of plaintext bytes that a transport encodes at once: a few TLS records.
 pub const SEALED_BYTES: usize = 64 * 1024;
 /// The limit on a transport's unsent control messages, in bytes.
-pub const ANSWER_BYTES: usize = 16 * 1024;
+pub const MAX_CONTROL_OUTPUT_BYTES: usize = 16 * 1024;
 /// No further step of a handshake begins in a tick that has spent this long on them. A step with a signature takes 0.1
 /// ms (P-256) to 1 ms (RSA 2048).
-pub const HANDSHAKE_TIME_A_TICK: Duration = Duration::from_micros(500);
+pub const HANDSHAKE_TIME_PER_TICK: Duration = Duration::from_micros(500);
 /// The minimum and maximum size of one receive through a transport, when the service receives into its own buffer. This
 /// memory is held while the receive waits.
 pub const WIRE_BYTES: RangeInclusive<usize> = 16 * 1024..=64 * 1024;
 /// How long accepting pauses when the process is out of file descriptors.
 pub const ACCEPT_PAUSE_MS: u64 = 100;
+
+/// Former name of [`ACCEPTS_PER_TICK`].
+#[deprecated(note = "use `ACCEPTS_PER_TICK`")]
+pub const ACCEPTS_A_TICK: usize = ACCEPTS_PER_TICK;
+
+/// Former name of [`MESSAGES_PER_TICK`].
+#[deprecated(note = "use `MESSAGES_PER_TICK`")]
+pub const MESSAGES_A_TICK: usize = MESSAGES_PER_TICK;
+
+/// Former name of [`HANDSHAKE_TIME_PER_TICK`].
+#[deprecated(note = "use `HANDSHAKE_TIME_PER_TICK`")]
+pub const HANDSHAKE_TIME_A_TICK: Duration = HANDSHAKE_TIME_PER_TICK;

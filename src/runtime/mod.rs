@@ -47,4 +47,8 @@ pub use worker::Worker;
 pub type ExecutorId = usize;
 
 /// The ID of the control executor, the only executor that is not a shard. In a Sentinel it monitors the nodes.
-pub const REPLICATION: ExecutorId = usize::MAX;
+pub const CONTROL: ExecutorId = usize::MAX;
+
+/// Former name of [`CONTROL`].
+#[deprecated(note = "use `CONTROL`")]
+pub const REPLICATION: ExecutorId = CONTROL;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::ExecutorId;
 use super::io::{Buffers, Completed, Event, Io};
-use super::limits::MESSAGES_A_TICK;
+use super::limits::MESSAGES_PER_TICK;
 use super::ring::Wait;
 use super::task::Tasks;
 
@@ -156,7 +156,7 @@ fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
     for from in io.executors() {
         // Skip messages that arrive during the loop. The sender may first need this tick's feedback, for example that a
         // client is not reading.
-        for _ in 0..io.mailboxes.waiting_from(from).min(MESSAGES_A_TICK) {
+        for _ in 0..io.mailboxes.waiting_from(from).min(MESSAGES_PER_TICK) {
             let Some(message) = io.mailboxes.take(from) else { break };
             service.on_message(io, from, message);
         }

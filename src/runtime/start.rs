@@ -15,7 +15,7 @@ use super::reactor::{self, Core, Service};
 use super::ring::{Ring, Size};
 use super::task::Tasks;
 use super::threads::{self, SpawnError, Thread};
-use super::{ExecutorId, REPLICATION, time_slice};
+use super::{CONTROL, ExecutorId, time_slice};
 use crate::base::{clock, huge_pages};
 
 /// Why the executors could not be started, and what to do about it.
@@ -287,7 +287,7 @@ fn start_with<M: Send + 'static>(
         let ((signal, go), (ready, driver)) = (mpsc::channel(), mpsc::channel());
         signals.push(signal);
         let (name, cpu) = match mailboxes.id() {
-            REPLICATION => ("basalt-repl".to_owned(), cpus.replication),
+            CONTROL => ("basalt-repl".to_owned(), cpus.replication),
             shard => (format!("basalt-{shard}"), cpus.shards[shard]),
         };
         let report = move |made| drop(ready.send(made));

@@ -116,7 +116,7 @@ impl Pool {
         let (mut context, stack) = self.spare.borrow_mut().pop().map_or_else(|| self.make(), Ok)?;
         if context.thread.is_null() {
             // SAFETY: runs in a protected call.
-            context.thread = self.vm.protect(|l| unsafe { execute::new_thread(l, context.anchor.index) })?;
+            context.thread = self.vm.protected_call(|l| unsafe { execute::new_thread(l, context.anchor.index) })?;
         }
         self.runs.set(self.runs.get() + 1);
         self.peak_runs.set(self.peak_runs.get().max(self.runs.get()));
@@ -133,7 +133,7 @@ impl Pool {
         sys::avoid_huge_pages(stack.limit().get()..stack.base().get());
         let place = || {
             // SAFETY: runs in a protected call.
-            self.vm.protect(|l| unsafe {
+            self.vm.protected_call(|l| unsafe {
                 lua_pushboolean(l, 0);
                 self.vm.reference(l)
             })

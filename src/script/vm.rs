@@ -35,12 +35,12 @@ impl Vm {
         }
         let vm = Rc::new(Vm { main, heap, arguments_owner: Cell::default() });
         // SAFETY: a new state, in a protected call.
-        vm.protect(|l| unsafe { sandbox::open(l) })?;
+        vm.protected_call(|l| unsafe { sandbox::open(l) })?;
         Ok(vm)
     }
 
     /// Calls `work` on the main thread with an empty stack. The only error that it may raise is lack of memory.
-    pub fn protect<T, F: Fn(State) -> T>(&self, work: F) -> Result<T, Error> {
+    pub fn protected_call<T, F: Fn(State) -> T>(&self, work: F) -> Result<T, Error> {
         unsafe extern "C-unwind" fn enter<T, F: Fn(State) -> T>(l: State) -> c_int {
             // SAFETY: the only argument is the pointer to `call` below.
             let (work, result) = unsafe {
@@ -65,7 +65,7 @@ impl Vm {
     pub fn compile(self: &Rc<Vm>, source: &[u8], name: &CStr, env: Slot, prefix: &str) -> Result<Reference, Error> {
         self.collect_if_needed();
         // SAFETY: runs in a protected call, and nothing raises after the `Error` is created.
-        self.protect(|l| unsafe {
+        self.protected_call(|l| unsafe {
             match compile(l, source, name, env) {
                 LUA_OK => Ok(self.reference(l)),
                 LUA_ERRMEM => Err(OUT_OF_MEMORY),
@@ -102,7 +102,7 @@ impl Vm {
     /// succeed even when memory is full.
     fn without_memory_limit(&self, work: impl Fn(State) -> bool) -> bool {
         self.heap.unlimited.set(true);
-        let outcome = self.protect(work);
+        let outcome = self.protected_call(work);
         self.heap.unlimited.set(false);
         outcome == Ok(true)
     }

@@ -60,7 +60,7 @@ pub enum HandOver {
     /// CLIENT PAUSE was sent.
     Paused,
     /// CLIENT KILL was sent, because the primary does not pause writes.
-    Cleared,
+    ClientsKilled,
     /// The primary was made a replica of itself.
     Fenced,
     /// The replica has every write, and was sent REPLICAOF NO ONE.
@@ -185,9 +185,9 @@ impl Sentinel {
                 // Redis before 6.2 disconnects its replicas when it is fenced, and discards what it has not sent them.
                 // So disconnect the clients first: the stream drains while they reconnect. That version's CLIENT PAUSE
                 // cannot be used, because it would block the fencing command too.
-                self.take_step(group, HandOver::Cleared, "CLIENT", &["KILL", "TYPE", "normal"]);
+                self.take_step(group, HandOver::ClientsKilled, "CLIENT", &["KILL", "TYPE", "normal"]);
             }
-            (HandOver::Cleared, _) => self.fence(group),
+            (HandOver::ClientsKilled, _) => self.fence(group),
             (HandOver::Fenced, Reply::Error(error)) => {
                 group.failover.hand_over = None;
                 self.cancel_hand_over(group, error);
@@ -255,8 +255,10 @@ impl Sentinel {
             HandOver::Promoting if has_all && has_taken_over => self.promoted(group),
             // A replica cannot reconnect to a fenced primary.
             HandOver::Fenced if are_current && !replica.report.link_up => self.give_up_promotion(group),
-            HandOver::Cleared | HandOver::Fenced | HandOver::Promoting if is_hopeless => self.give_up_promotion(group),
-            HandOver::Cleared | HandOver::Fenced | HandOver::Promoting => {}
+            HandOver::ClientsKilled | HandOver::Fenced | HandOver::Promoting if is_hopeless => {
+                self.give_up_promotion(group)
+            }
+            HandOver::ClientsKilled | HandOver::Fenced | HandOver::Promoting => {}
         }
     }
 

@@ -70,7 +70,7 @@ pub const READERS_PER_VISIT: usize = 1024;
 pub const COMMANDS_PER_FETCH: usize = 256;
 
 /// Maximum keys per shard that a writable replica expires itself. Further keys stay until a client writes to them.
-pub const OWN_EXPIRIES: usize = 1024 * 1024;
+pub const MAX_OWN_EXPIRIES: usize = 1024 * 1024;
 
 /// Entries freed per turn of lazy freeing.
 pub const FREE_PER_TURN: usize = 1024;
@@ -82,7 +82,7 @@ pub const COMPACT_PER_TURN: usize = 256;
 pub const EVICTABLE_PUBLISH_MS: u64 = 10;
 
 /// Evictions per command, on a shard that holds an even share of the keys.
-pub const EVICTIONS_A_COMMAND: usize = 128;
+pub const EVICTIONS_PER_COMMAND: usize = 128;
 /// Evictions per turn of background eviction, on a shard with an even share of the keys: about half a millisecond.
 pub const EVICTIONS_PER_TURN: usize = 512;
 /// Memory above `maxmemory` at which commands that may allocate wait for eviction.
@@ -136,7 +136,7 @@ pub const SCRIPT_KILLABLE_AFTER: Duration = Duration::from_millis(100);
 /// it may hold back. Beyond any of them it runs under the whole-node lock, where nothing has to be kept for a rollback.
 pub const SCRIPT_KEYS: usize = 16 * 1024;
 pub const SCRIPT_FETCHES: usize = 256;
-pub const SCRIPT_UNTOLD_BYTES: usize = 16 << 20;
+pub const SCRIPT_DEFERRED_BYTES: usize = 16 << 20;
 /// Interval at which a snapshot or a role change retries the whole-node lock while a script is busy.
 pub const BUSY_RETRY: Duration = Duration::from_millis(100);
 /// Maximum locks per shard that are marked busy because they wait for a script. Commands queued after further locks
@@ -175,3 +175,23 @@ pub const REPLIES_WAITING: usize = MAX_PENDING_REPLIES;
 /// Former name of [`MAX_IN_FLIGHT_BYTES`].
 #[deprecated(note = "use `MAX_IN_FLIGHT_BYTES`")]
 pub const REQUESTED_BYTES: usize = MAX_IN_FLIGHT_BYTES;
+
+/// Former name of [`MAX_OWN_EXPIRIES`].
+#[deprecated(note = "use `MAX_OWN_EXPIRIES`")]
+pub const OWN_EXPIRIES: usize = MAX_OWN_EXPIRIES;
+
+/// Former name of [`EVICTIONS_PER_COMMAND`].
+#[deprecated(note = "use `EVICTIONS_PER_COMMAND`")]
+pub const EVICTIONS_A_COMMAND: usize = EVICTIONS_PER_COMMAND;
+
+/// Former name of [`SCRIPT_DEFERRED_BYTES`].
+#[deprecated(note = "use `SCRIPT_DEFERRED_BYTES`")]
+pub const SCRIPT_UNTOLD_BYTES: usize = SCRIPT_DEFERRED_BYTES;
+
+/// Former name of [`COMMANDS_PER_TURN`].
+#[deprecated(note = "use `COMMANDS_PER_TURN`")]
+pub const COMMANDS_A_TURN: usize = COMMANDS_PER_TURN;
+
+/// Former name of [`OUTPUT_PER_TURN_BYTES`].
+#[deprecated(note = "use `OUTPUT_PER_TURN_BYTES`")]
+pub const OUTPUT_A_TURN_BYTES: usize = OUTPUT_PER_TURN_BYTES;

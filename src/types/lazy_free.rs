@@ -45,7 +45,7 @@ const MAX_IMMEDIATE_BYTES: usize = 64 << 10;
 static ALL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static OPEN: Cell<bool> = const { Cell::new(false) };
+    static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
     /// Queued items, each with the bytes that it has yet to free (at least 1).
     static QUEUE: RefCell<Vec<(Pending, usize)>> = const { RefCell::new(Vec::new()) };
     static BYTES: Cell<usize> = const { Cell::new(0) };
@@ -53,7 +53,7 @@ thread_local! {
 
 /// Enables lazy freeing on this thread, which must then call [`free_some`] whenever [`is_empty`] is false.
 pub fn enable() {
-    OPEN.set(true);
+    IS_ENABLED.set(true);
 }
 
 /// Frees an unreachable object, immediately if it is small and otherwise incrementally.
@@ -74,7 +74,7 @@ pub fn free_trimmed_later(nodes: TrimmedNodes) {
 
 fn is_enabled() -> bool {
     // Thread-locals may already be destroyed while the thread exits.
-    OPEN.try_with(Cell::get).unwrap_or(false)
+    IS_ENABLED.try_with(Cell::get).unwrap_or(false)
 }
 
 fn enqueue(pending: Pending) {

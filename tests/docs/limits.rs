@@ -80,7 +80,7 @@ fn connections() -> Table {
         )
         .row(
             "time for TLS handshakes in one tick of a shard",
-            format!("{} µs", runtime::HANDSHAKE_TIME_A_TICK.as_micros()),
+            format!("{} µs", runtime::HANDSHAKE_TIME_PER_TICK.as_micros()),
             "Further handshakes wait until the connected clients have been served.",
         )
 }
@@ -150,7 +150,7 @@ fn commands_and_scripts() -> Table {
             directive("maxmemory"),
             format!(
                 "A shard [evicts keys](memory.md#set-a-limit): about {} per command, and more between commands.",
-                shard::EVICTIONS_A_COMMAND
+                shard::EVICTIONS_PER_COMMAND
             ),
         )
         .row(
@@ -181,7 +181,7 @@ fn commands_and_scripts() -> Table {
         )
         .row(
             "keys of one script; its fetches from other shards; messages and events that it holds back",
-            format!("{}; {}; {}", shard::SCRIPT_KEYS, shard::SCRIPT_FETCHES, bytes(shard::SCRIPT_UNTOLD_BYTES)),
+            format!("{}; {}; {}", shard::SCRIPT_KEYS, shard::SCRIPT_FETCHES, bytes(shard::SCRIPT_DEFERRED_BYTES)),
             "The script locks the whole node.",
         )
 }
@@ -196,12 +196,12 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "writes of all shards that the control executor has not merged",
-            bytes(log::BEHIND_BYTES),
+            bytes(log::BACKPRESSURE_BYTES),
             "Clients that write wait until half is merged.",
         )
         .row(
             "writes that are not in the append-only file yet",
-            bytes(aof_writer::MOST_WAITING_BYTES as usize),
+            bytes(aof_writer::MAX_PENDING_BYTES as usize),
             "Clients that write wait, and the node logs it. They also wait while a write or a sync takes more than two \
              seconds.",
         )
@@ -229,7 +229,7 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "keys with an expiry that clients wrote to a writable replica, per shard",
-            shard::OWN_EXPIRIES,
+            shard::MAX_OWN_EXPIRIES,
             "Further keys are not removed when they expire, but only when a client writes to them.",
         )
 }
@@ -295,7 +295,7 @@ pub fn of_the_runtime() -> String {
         )
         .row(
             "epoll: events per tick; connections accepted per listener and tick",
-            format!("{}; {}", runtime::READY_EVENTS, runtime::ACCEPTS_A_TICK),
+            format!("{}; {}", runtime::READY_EVENTS, runtime::ACCEPTS_PER_TICK),
             NO_SLEEP,
         )
         .row(
@@ -307,7 +307,7 @@ pub fn of_the_runtime() -> String {
                 shard::OUTBOX_BATCHES
             ),
         )
-        .row("messages taken from one mailbox per tick", runtime::MESSAGES_A_TICK, NO_SLEEP)
+        .row("messages taken from one mailbox per tick", runtime::MESSAGES_PER_TICK, NO_SLEEP)
         .row(
             "commands in one batch; size of their arguments",
             format!("{}; {}", shard::BATCH_COMMANDS, bytes(shard::BATCH_BYTES)),

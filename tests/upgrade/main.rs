@@ -19,6 +19,7 @@ mod generator;
 mod support;
 
 mod files;
+mod library_paths;
 mod replication;
 
 use std::fs;

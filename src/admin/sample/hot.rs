@@ -21,21 +21,21 @@ pub struct HotKeySampler {
     /// The key panel and the slot panel, or `None` until the first result.
     panels: Option<[Panel; 2]>,
     /// Whether the panels are up to date until the next scheduled run.
-    is_settled: bool,
+    is_up_to_date: bool,
     /// Whether this sampler has started a run and not yet read its result.
     has_started: bool,
 }
 
 impl HotKeySampler {
     pub(super) fn sample(&mut self, client: &mut Client, now: &InfoSnapshot, turn: u64) -> Result<[Panel; 2], Failure> {
-        if !self.is_settled || turn.is_multiple_of(SAMPLES_PER_RUN) {
+        if !self.is_up_to_date || turn.is_multiple_of(SAMPLES_PER_RUN) {
             self.refresh(client, now)?;
         }
         Ok(self.panels.clone().unwrap_or_else(|| ["Measuring…"; 2].map(Panel::with_note)))
     }
 
     fn refresh(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<(), Failure> {
-        self.is_settled = false;
+        self.is_up_to_date = false;
         let reply = query(client, &["HOTKEYS", "GET"])?;
         let Some(report) = items(&reply).first() else { return self.start(client, now) };
         let figure = |name| number(entry(report, name));
@@ -50,7 +50,7 @@ impl HotKeySampler {
             "sampled".to_owned()
         };
         self.panels = Some(panels(report, now, &origin));
-        (self.is_settled, self.has_started) = (true, false);
+        (self.is_up_to_date, self.has_started) = (true, false);
         Ok(())
     }
 

@@ -44,9 +44,9 @@ impl ListRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KillForm {
     /// `CLIENT KILL addr`.
-    Old,
+    Address,
     /// `CLIENT KILL option value ...`.
-    New,
+    Filters,
 }
 
 /// The parsed arguments of CLIENT KILL.
@@ -61,8 +61,10 @@ impl KillRequest {
     pub fn parse(args: &Args<'_>, existing: &FilterContext<'_>) -> Result<KillRequest, Error> {
         match args.len() {
             ..3 => Err(Error::Syntax),
-            3 => Ok(KillRequest { form: KillForm::Old, filter: Filter::of_address(args.get(2)) }),
-            _ => Ok(KillRequest { form: KillForm::New, filter: Filter::parse(args, Subcommand::Kill, existing)?.0 }),
+            3 => Ok(KillRequest { form: KillForm::Address, filter: Filter::of_address(args.get(2)) }),
+            _ => {
+                Ok(KillRequest { form: KillForm::Filters, filter: Filter::parse(args, Subcommand::Kill, existing)?.0 })
+            }
         }
     }
 
@@ -74,9 +76,9 @@ impl KillRequest {
     /// Writes the reply. `killed` is the number of closed clients.
     pub fn write_reply(&self, out: &mut Writer<'_>, killed: u64) {
         match (self.form, killed) {
-            (KillForm::Old, 0) => out.error("ERR No such client"),
-            (KillForm::Old, _) => out.ok(),
-            (KillForm::New, _) => out.int(killed as i64),
+            (KillForm::Address, 0) => out.error("ERR No such client"),
+            (KillForm::Address, _) => out.ok(),
+            (KillForm::Filters, _) => out.int(killed as i64),
         }
     }
 }

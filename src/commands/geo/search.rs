@@ -151,7 +151,7 @@ fn rectangle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
 }
 
 /// Returns the location of a member.
-fn place(set: ZsetRef<'_>, member: &[u8]) -> Result<Point, Error> {
+fn location_of(set: ZsetRef<'_>, member: &[u8]) -> Result<Point, Error> {
     set.score(member).map(Point::of_score).ok_or(NO_SUCH_MEMBER)
 }
 
@@ -210,7 +210,7 @@ impl<'a> Request<'a> {
             // If the key is missing, the member and radius are not validated.
             (SearchSyntax::RadiusByMember, None) => {}
             (SearchSyntax::RadiusByMember, Some(set)) => {
-                self.centre = Centre::Member(place(set, args.get(2))?);
+                self.centre = Centre::Member(location_of(set, args.get(2))?);
                 self.figure = Some(circle(args, 3)?);
             }
         }
@@ -252,7 +252,7 @@ impl<'a> Request<'a> {
         let remaining = args.len() - at - 1;
         if remaining >= 1 && args.is(at, "frommember") && !matches!(self.centre, Centre::Place(_)) {
             self.centre = match set {
-                Some(set) => Centre::Member(place(set, args.get(at + 1))?),
+                Some(set) => Centre::Member(location_of(set, args.get(at + 1))?),
                 None => Centre::MissingKey,
             };
             return Ok(2);

@@ -48,7 +48,7 @@ impl Draft<'_> {
     }
 
     /// Returns the current metadata of a field, or `None` if it does not exist.
-    pub fn prior(&self, field: &[u8]) -> Option<FieldState> {
+    pub fn field_state(&self, field: &[u8]) -> Option<FieldState> {
         match &self.form {
             DraftEncoding::Compact(bytes) => compact::field_state(bytes, field),
             DraftEncoding::Grown(full) => full.field_state(field),

@@ -119,7 +119,7 @@ impl FieldExpiry {
 }
 
 fn expire_field(hash: &mut Draft<'_>, field: &[u8], at_ms: u64, options: &ExpireOptions<'_>, ends: FieldExpiry) -> i64 {
-    let Some(prior) = hash.prior(field) else { return NO_FIELD };
+    let Some(prior) = hash.field_state(field) else { return NO_FIELD };
     if !options.allow(prior.expire_at_ms, at_ms) {
         return CONDITION_NOT_MET;
     }
@@ -135,7 +135,7 @@ pub fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
         for field in args.iter_from(first) {
-            out.int(match hash.prior(field) {
+            out.int(match hash.field_state(field) {
                 None => NO_FIELD,
                 Some(FieldState { expire_at_ms: None }) => NO_EXPIRY,
                 Some(_) => {

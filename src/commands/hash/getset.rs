@@ -64,7 +64,7 @@ pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         out.array(args.len() - first);
         for field in args.iter_from(first) {
             write_field(hash, out, field);
-            let Some(prior) = hash.prior(field) else { continue };
+            let Some(prior) = hash.field_state(field) else { continue };
             match then {
                 AfterRead::Nothing => continue,
                 AfterRead::Persist if prior.expire_at_ms.is_none() => continue,
@@ -106,7 +106,7 @@ pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     // Fields that keep their expiry.
     let (propagates, mut kept) = (ctx.propagates(), Vec::new());
     let (sets, effect) = ctx.change_hash(key, options.fields(), |hash, _| {
-        if !options.allow(|field| hash.prior(field).is_some()) {
+        if !options.allow(|field| hash.field_state(field).is_some()) {
             return Ok(false);
         }
         hash.reserve(options.fields().len(), options.data());

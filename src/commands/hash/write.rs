@@ -44,7 +44,7 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: &Args<'_>, command: &str) -> Result<usize,
 pub fn hsetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, field) = (args.get(1), args.get(2));
     let (sets, _) = ctx.change_hash(key, std::iter::once(field), |hash, _| {
-        let sets = hash.prior(field).is_none();
+        let sets = hash.field_state(field).is_none();
         if sets {
             hash.set(field, args.get(3), Ttl::Drop);
         }

@@ -162,7 +162,7 @@ fn expire_at(ctx: &mut Ctx<'_>, key: &[u8], members: &BTreeSet<&[u8]>, at_ms: u6
     if !members.is_empty() {
         change_expiries(&mut ctx.keys, key, |set| members.iter().for_each(|member| set.set_expiry(member, at_ms)))?;
         event(ctx, key, "sexpire");
-        note_changed(ctx, &[b"SPEXPIREAT", key, itoa::Buffer::new().format(at_ms).as_bytes()], members);
+        count_and_propagate(ctx, &[b"SPEXPIREAT", key, itoa::Buffer::new().format(at_ms).as_bytes()], members);
     }
     Ok(())
 }
@@ -174,13 +174,13 @@ fn persist(ctx: &mut Ctx<'_>, key: &[u8], members: &BTreeSet<&[u8]>) -> Outcome 
                 set.persist(member);
             }
         })?;
-        note_changed(ctx, &[b"SPERSIST", key], members);
+        count_and_propagate(ctx, &[b"SPERSIST", key], members);
     }
     Ok(())
 }
 
 /// Counts the members as changed, and propagates `head MEMBERS nummembers member...`.
-fn note_changed(ctx: &mut Ctx<'_>, head: &[&[u8]], members: &BTreeSet<&[u8]>) {
+fn count_and_propagate(ctx: &mut Ctx<'_>, head: &[&[u8]], members: &BTreeSet<&[u8]>) {
     ctx.changed(members.len() as u64);
     if let Some(propagation) = &mut ctx.propagation {
         let mut count = itoa::Buffer::new();

@@ -16,12 +16,12 @@ use crate::types::set::{Draft, Set, SetRef};
 
 /// If SPOP removes at least this many members for each member that stays, it picks the members that stay instead of
 /// those to remove, as Redis does.
-const STAYING_ONE_IN: usize = 5;
+const PICK_SURVIVORS_RATIO: usize = 5;
 /// If more than 1/n of the members are requested, they are picked from a list of all members instead of by random
 /// draws.
-const WANTED_ONE_IN: usize = 3;
+const LIST_ALL_RATIO: usize = 3;
 /// If fewer than 1/n of the members are unexpired, repeated random draws use a copy of the unexpired members.
-const LIVE_ONE_IN: usize = 8;
+const COPY_UNEXPIRED_RATIO: usize = 8;
 
 /// SPOP key [count]
 pub fn spop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
@@ -120,7 +120,7 @@ fn pop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
         SetRef::Compact(_) => pop_from_compact(ctx, key, count)?,
         SetRef::Live(..) => pop_live(ctx, key, count)?,
         SetRef::Full(_) if set.has_expiries() => pop_live(ctx, key, count)?,
-        SetRef::Full(_) if (len - count) * STAYING_ONE_IN > count => pop_from_full(ctx, key, count)?,
+        SetRef::Full(_) if (len - count) * PICK_SURVIVORS_RATIO > count => pop_from_full(ctx, key, count)?,
         SetRef::Full(_) => pop_all_but(ctx, key, len - count)?,
     }
     event(ctx, key, "spop");
@@ -247,7 +247,7 @@ fn write_random(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, rng: Rng) {
         out.array(0);
     } else if let SetRef::Live(all, now_ms) = set
         && wanted < -1
-        && len * LIVE_ONE_IN < all.len()
+        && len * COPY_UNEXPIRED_RATIO < all.len()
     {
         let mut live = Set::new();
         all.live(now_ms).for_each(|member| live.push(member));
@@ -286,7 +286,7 @@ fn write_random(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, rng: Rng) {
 /// Picks `count` distinct unexpired members. The set must have more than `count` of them.
 fn pick_distinct(set: &Set, now_ms: u64, count: usize, mut rng: Rng, mut pick: impl FnMut(&[u8])) {
     let len = set.live_len(now_ms);
-    if count * WANTED_ONE_IN > len || len * LIVE_ONE_IN < set.len() {
+    if count * LIST_ALL_RATIO > len || len * COPY_UNEXPIRED_RATIO < set.len() {
         let mut all: Vec<&[u8]> = set.live(now_ms).collect();
         for i in 0..count {
             let other = i + rng.below(all.len() - i);

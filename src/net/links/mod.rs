@@ -134,7 +134,7 @@ impl Links {
         if let Some(resolver) = &mut self.resolver
             && !self.links.values().any(|other| other.waits_for(name))
         {
-            resolver.forget(name);
+            resolver.cancel(name);
         }
     }
 

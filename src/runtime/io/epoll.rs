@@ -24,7 +24,7 @@ use socket2::SockRef;
 use super::driver::{Buffers, Completed, Driver};
 use super::socket_table::{SocketTable, tag, untag};
 use super::{Event, SocketId};
-use crate::runtime::limits::{ACCEPT_PAUSE_MS, ACCEPTS_A_TICK, READY_EVENTS};
+use crate::runtime::limits::{ACCEPT_PAUSE_MS, ACCEPTS_PER_TICK, READY_EVENTS};
 use crate::runtime::ring::Wait;
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
@@ -72,7 +72,7 @@ pub struct Epoll {
     accepting: Option<(usize, usize)>,
     due: VecDeque<Due>,
     /// The number of `due` entries that belong to the current tick.
-    due_now: usize,
+    due_this_tick: usize,
     /// How many of the `due` entries for the next tick are completions of quiet sends (see `Io::send_quietly`), which
     /// need not prevent a sleep.
     quiet: usize,
@@ -104,7 +104,7 @@ impl Epoll {
             taken: 0,
             accepting: None,
             due: VecDeque::new(),
-            due_now: 0,
+            due_this_tick: 0,
             quiet: 0,
             to_send: Vec::new(),
             paused_listeners: Vec::new(),
@@ -479,7 +479,7 @@ impl Driver for Epoll {
         }
         self.taken = 0;
         self.events.clear();
-        self.due_now = self.due.len();
+        self.due_this_tick = self.due.len();
         let is_due = self.has_events();
         self.quiet = 0;
         self.skipped = is_due && !self.skipped;
@@ -505,8 +505,8 @@ impl Driver for Epoll {
             self.accepting = (left > 1).then_some((place, left - 1));
             return Some(self.accept(open, place));
         }
-        if self.due_now > 0 {
-            self.due_now -= 1;
+        if self.due_this_tick > 0 {
+            self.due_this_tick -= 1;
             return self.due.pop_front().map(|due| match due {
                 Due::Read(id) => open.socket(id).map_or(Completed::Nothing, |socket| {
                     socket.ready.queued = false;
@@ -523,7 +523,7 @@ impl Driver for Epoll {
         Some(match source {
             source if source == Source::Socket as u8 => self.on_socket(open, id, events, buffer),
             source if source == Source::Listener as u8 => {
-                self.accepting = Some((id.index as usize, ACCEPTS_A_TICK));
+                self.accepting = Some((id.index as usize, ACCEPTS_PER_TICK));
                 Completed::Nothing
             }
             source if source == Source::Watched as u8 => Event::Readable { token: id.index }.into(),

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::driver::{Buffers, Completed, Driver};
 use super::{AnyDriver, Event, Io, Pending, SocketId, ask};
-use crate::runtime::limits::{HANDSHAKE_TIME_A_TICK, WIRE_BYTES};
+use crate::runtime::limits::{HANDSHAKE_TIME_PER_TICK, WIRE_BYTES};
 use crate::runtime::socket::Receiving;
 use crate::runtime::transport::{Layer, Transport};
 
@@ -36,7 +36,7 @@ impl<M> Io<M> {
 
     /// Continues the handshake that has waited longest, if this tick has time left for it.
     pub(super) fn next_handshake(&mut self) -> Option<Completed> {
-        if self.handshake_time >= HANDSHAKE_TIME_A_TICK {
+        if self.handshake_time >= HANDSHAKE_TIME_PER_TICK {
             return None;
         }
         let id = self.handshakes.pop_front()?;

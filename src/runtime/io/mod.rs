@@ -21,7 +21,7 @@ use super::limits::SHARED_BUFFER_BYTES;
 use super::mailbox::{Links, Mailboxes, Members};
 use super::ring::{Size, Wait};
 use super::transport::{Detached, Layer, Transport};
-use super::{ExecutorId, REPLICATION};
+use super::{CONTROL, ExecutorId};
 use crate::resp::Out;
 use driver::Driver;
 pub(super) use driver::{Buffers, Completed};
@@ -194,7 +194,7 @@ impl<M> Io<M> {
         let (kernel, buffers) = match kind {
             DriverKind::IoUring => {
                 // Other shards may stay inactive, so they start with a small ring.
-                let size = if matches!(mailboxes.id(), 0 | REPLICATION) { Size::Full } else { Size::Small };
+                let size = if matches!(mailboxes.id(), 0 | CONTROL) { Size::Full } else { Size::Small };
                 let (uring, buffers) = Uring::new(size, event_fd)?;
                 mailboxes.publish_ring(uring.fd());
                 (AnyDriver::Uring(uring), Buffers::Provided(buffers))
@@ -502,7 +502,7 @@ impl<M> Io<M> {
 
     /// Returns the ID of the control executor, followed by those of the shards.
     pub fn executors(&self) -> impl Iterator<Item = ExecutorId> + use<M> {
-        std::iter::once(REPLICATION).chain(0..self.shards())
+        std::iter::once(CONTROL).chain(0..self.shards())
     }
 
     /// Returns the current executors, for [`Executors::start_more`](super::Executors::start_more).

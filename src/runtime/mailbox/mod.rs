@@ -18,7 +18,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::limits::{FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES};
 use super::signal::Signal;
-use super::{ExecutorId, REPLICATION};
+use super::{CONTROL, ExecutorId};
 
 /// The shared state through which other executors wake an executor and hand it queues. It is padded because the flag is
 /// written on every park.
@@ -69,13 +69,13 @@ struct Link<M> {
     outbox: VecDeque<M>,
     from: Option<Consumer<M>>,
     /// Messages left in the queues that `from` has replaced.
-    earlier: VecDeque<M>,
+    leftover_messages: VecDeque<M>,
 }
 
 impl<M> Link<M> {
     fn new(sleeper: &Arc<Sleeper<M>>) -> Link<M> {
         let (outbox, earlier) = (VecDeque::new(), VecDeque::new());
-        Link { sleeper: sleeper.clone(), to: None, is_used: false, outbox, from: None, earlier }
+        Link { sleeper: sleeper.clone(), to: None, is_used: false, outbox, from: None, leftover_messages: earlier }
     }
 
     fn capacity(&self) -> usize {
@@ -127,12 +127,12 @@ impl<M> Link<M> {
     fn adopt(&mut self, consumer: Consumer<M>) {
         // The sender wrote to the old queue for the last time before it handed over the new one.
         if let Some(mut old) = self.from.replace(consumer) {
-            self.earlier.extend(std::iter::from_fn(|| old.pop().ok()));
+            self.leftover_messages.extend(std::iter::from_fn(|| old.pop().ok()));
         }
     }
 
     fn waiting(&self) -> usize {
-        self.from.as_ref().map_or(0, |consumer| self.earlier.len() + consumer.slots())
+        self.from.as_ref().map_or(0, |consumer| self.leftover_messages.len() + consumer.slots())
     }
 
     fn free_idle_queues(&mut self) {
@@ -142,7 +142,7 @@ impl<M> Link<M> {
             (self.to, self.outbox) = (None, VecDeque::new());
         }
         if self.from.as_ref().is_some_and(Consumer::is_abandoned) && self.waiting() == 0 {
-            (self.from, self.earlier) = (None, VecDeque::new());
+            (self.from, self.leftover_messages) = (None, VecDeque::new());
         }
     }
 }
@@ -160,7 +160,7 @@ pub struct Mailboxes<M> {
 /// Returns an executor's index in the mesh. The control executor comes first, so that shards can be appended.
 #[inline]
 fn position(id: ExecutorId) -> usize {
-    const _: () = assert!(REPLICATION == usize::MAX);
+    const _: () = assert!(CONTROL == usize::MAX);
     id.wrapping_add(1)
 }
 
@@ -332,7 +332,7 @@ impl<M> Mailboxes<M> {
     /// Takes the next message from `from`.
     pub fn take(&mut self, from: ExecutorId) -> Option<M> {
         let link = &mut self.links[position(from)];
-        link.earlier.pop_front().or_else(|| link.from.as_mut()?.pop().ok())
+        link.leftover_messages.pop_front().or_else(|| link.from.as_mut()?.pop().ok())
     }
 
     /// Leaves the mesh. Other executors notice and drop their messages for this one, since they would otherwise wait
@@ -344,7 +344,7 @@ impl<M> Mailboxes<M> {
         self.own().has_new_queues.store(false, Ordering::Relaxed);
         for link in &mut self.links {
             link.from = None;
-            link.earlier.clear();
+            link.leftover_messages.clear();
         }
     }
 

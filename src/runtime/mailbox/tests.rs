@@ -28,7 +28,7 @@ fn a_queue_is_allocated_by_its_first_message_which_prevents_a_sleep() {
     send(&mut sender, 0, 0..1);
     assert_eq!((sender.link(0).capacity(), sender.untaken(0)), (FIRST_MAILBOX_MESSAGES, 1));
     assert!(!receiver.park());
-    assert_eq!(take_all(&mut receiver, REPLICATION), [0]);
+    assert_eq!(take_all(&mut receiver, CONTROL), [0]);
     assert!(receiver.park());
 }
 
@@ -42,9 +42,9 @@ fn a_queue_grows_up_to_the_limit_and_keeps_the_order() {
         assert!(sent < 2 * MAILBOX_MESSAGES + 3);
     }
     assert_eq!(sender.link(0).capacity(), MAILBOX_MESSAGES);
-    let mut taken = take_all(&mut receiver, REPLICATION);
+    let mut taken = take_all(&mut receiver, CONTROL);
     send(&mut sender, 0, 0..0);
-    taken.extend(take_all(&mut receiver, REPLICATION));
+    taken.extend(take_all(&mut receiver, CONTROL));
     assert!(taken.into_iter().eq(0..sent));
 }
 
@@ -57,11 +57,11 @@ fn an_idle_queue_is_freed_but_not_with_messages() {
     };
     send(&mut sender, 0, 0..100);
     shed(&mut sender, &mut receiver);
-    assert_eq!(take_all(&mut receiver, REPLICATION).len(), 100);
+    assert_eq!(take_all(&mut receiver, CONTROL).len(), 100);
     shed(&mut sender, &mut receiver);
-    assert!(sender.link(0).to.is_none() && receiver.link(REPLICATION).from.is_none());
+    assert!(sender.link(0).to.is_none() && receiver.link(CONTROL).from.is_none());
     send(&mut sender, 0, 7..8);
-    assert_eq!(take_all(&mut receiver, REPLICATION), [7]);
+    assert_eq!(take_all(&mut receiver, CONTROL), [7]);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn queues_grow_and_are_freed_while_another_thread_takes_messages() {
     while next < MESSAGES {
         receiver.adopt_queues();
         receiver.free_idle_queues();
-        while let Some(message) = receiver.take(REPLICATION) {
+        while let Some(message) = receiver.take(CONTROL) {
             assert_eq!(message, next);
             next += 1;
         }

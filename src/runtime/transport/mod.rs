@@ -9,14 +9,14 @@
 //! - control messages: [`MAX_CONTROL_OUTPUT_BYTES`]. A peer that triggers more without reading them is disconnected.
 //!
 //! Handshakes that end in [`Event::Connected`](super::Event::Connected) take turns. Their input is processed after the
-//! other events of a tick, for up to [`HANDSHAKE_TIME_A_TICK`](super::limits::HANDSHAKE_TIME_A_TICK). Nothing more
+//! other events of a tick, for up to [`HANDSHAKE_TIME_PER_TICK`](super::limits::HANDSHAKE_TIME_PER_TICK). Nothing more
 //! is received from a peer that is waiting for its turn.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use super::descriptor;
-use super::limits::ANSWER_BYTES;
+use super::limits::MAX_CONTROL_OUTPUT_BYTES;
 
 /// The state of a transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Layer {
             self.flush_control_output(fd);
         }
         // Unsent handshake bytes would deadlock, with each side waiting for the other.
-        let room = if self.is_open { ANSWER_BYTES } else { 0 };
+        let room = if self.is_open { MAX_CONTROL_OUTPUT_BYTES } else { 0 };
         if progress.is_ok() && self.control_output.len() > room {
             progress = Err(io::Error::other("the peer does not read the control messages that it requested"));
         }

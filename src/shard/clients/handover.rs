@@ -4,7 +4,7 @@
 //! after the PSYNC is passed along. `ClientTable::hand_over` starts the handover.
 
 use crate::commands::{Handler, Server};
-use crate::runtime::REPLICATION;
+use crate::runtime::CONTROL;
 use crate::session::client::{Client, Connection};
 use crate::shard::{Env, Handover, Message, ShardIo};
 
@@ -32,5 +32,5 @@ pub(super) fn finish(env: &Env, io: &mut ShardIo, connection: Connection) {
         request,
         rest: std::mem::take(&mut input.bytes).to_vec(),
     };
-    io.post(REPLICATION, Message::Handover(Box::new(handover)));
+    io.post(CONTROL, Message::Handover(Box::new(handover)));
 }

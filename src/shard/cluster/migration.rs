@@ -13,7 +13,7 @@ use crate::commands::{Error, Outcome, clipped};
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Proto};
-use crate::runtime::{Core, REPLICATION};
+use crate::runtime::{CONTROL, Core};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::shard::control::ControlRequest;
@@ -195,7 +195,7 @@ impl Shard {
         for request in &batch.requests {
             reply.clear();
             self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Ignored);
-            let response = self.run_request(io, REPLICATION, request, &batch.args(request), &mut reply);
+            let response = self.run_request(io, CONTROL, request, &batch.args(request), &mut reply);
             if reply.buf.starts_with(b"-OOM") {
                 return Err(OUT_OF_MEMORY.to_owned());
             } else if response.result != CallResult::Ok {

@@ -18,7 +18,7 @@ use super::ClusterPart;
 use super::route::View;
 use crate::cluster::Publication;
 use crate::pubsub::Kind;
-use crate::runtime::REPLICATION;
+use crate::runtime::CONTROL;
 use crate::shard::control::{ClusterControl, ControlRequest};
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, MAX_BUS_MESSAGES_IN_FLIGHT, UNDELIVERED_BUS_BYTES};
 use crate::shard::pipeline::admission::Gates;
@@ -108,7 +108,7 @@ impl ClusterPart {
 
 /// Returns whether publishers must wait for the control executor.
 pub fn is_bus_behind(gates: Gates, io: &ShardIo) -> bool {
-    gates.cluster && io.untaken(REPLICATION) > MAX_BUS_MESSAGES_IN_FLIGHT
+    gates.cluster && io.untaken(CONTROL) > MAX_BUS_MESSAGES_IN_FLIGHT
 }
 
 impl Shard {

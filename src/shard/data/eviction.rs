@@ -23,7 +23,7 @@ use crate::observe::stats::Counters;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::clients::pauses::Pauses;
-use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_A_COMMAND, EVICTIONS_PER_TURN, OVERSHOOT_BYTES};
+use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_PER_COMMAND, EVICTIONS_PER_TURN, OVERSHOOT_BYTES};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
 use crate::shard::transactions::Transactions;
@@ -138,7 +138,7 @@ impl Evictor<'_> {
             return false;
         }
         self.data.eviction.is_wanted = true;
-        self.evict(EVICTIONS_A_COMMAND);
+        self.evict(EVICTIONS_PER_COMMAND);
         if !is_above_limit(self.env, *self.gates) {
             return true;
         }

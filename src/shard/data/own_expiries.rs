@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use super::Data;
 use crate::resp::Args;
-use crate::shard::limits::OWN_EXPIRIES;
+use crate::shard::limits::MAX_OWN_EXPIRIES;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::transaction::checkout::{for_each_claim, lock_key};
@@ -45,7 +45,7 @@ impl OwnExpiries {
         if let Some(before) = self.times.remove(&name) {
             self.by_time.remove(&(before, name));
         }
-        if let Some(at_ms) = at_ms.filter(|_| self.times.len() < OWN_EXPIRIES) {
+        if let Some(at_ms) = at_ms.filter(|_| self.times.len() < MAX_OWN_EXPIRIES) {
             self.times.insert(name, at_ms);
             self.by_time.insert((at_ms, name));
         }

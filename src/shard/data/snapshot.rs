@@ -25,7 +25,7 @@ use crate::observe::stats::Counters;
 use crate::rdb::frame::{Contents, FrameEncoder};
 use crate::rdb::{Compression, SplitMode};
 use crate::runtime::task::{Receiver, Sender};
-use crate::runtime::{Core, REPLICATION};
+use crate::runtime::{CONTROL, Core};
 use crate::shard::control::ControlRequest;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
@@ -290,7 +290,7 @@ pub(super) fn key_delay(delay_us: i32, keys: u64, shards: usize) -> Duration {
 }
 
 fn post_chunk(io: &mut ShardIo, chunk: Chunk) {
-    io.post(REPLICATION, Message::Chunk(Box::new(chunk)));
+    io.post(CONTROL, Message::Chunk(Box::new(chunk)));
 }
 
 fn empty(id: u64, shard: usize) -> Chunk {

@@ -9,7 +9,7 @@ use crate::commands::propagation::Propagated;
 use crate::journal::log::LogBlock;
 use crate::observe::stats::Counters;
 use crate::resp::Args;
-use crate::runtime::REPLICATION;
+use crate::runtime::CONTROL;
 use crate::session::table::ClientTable;
 use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::pipeline::admission::Gates;
@@ -112,7 +112,7 @@ impl Data {
         self.unsaved.note_closed(*gates, batch.number);
         counters.journal_batches += 1;
         counters.journal_bytes += batch.bytes.len() as u64;
-        io.post(REPLICATION, Message::Log(batch));
+        io.post(CONTROL, Message::Log(batch));
         // Send the batch before the replies, so that replicas get the write before its client can read from them.
         io.flush_messages();
         if env.shared.sequencer.must_pause_writers() {

@@ -18,7 +18,7 @@ use crate::journal::log::LogBatch;
 use crate::net::Endpoints;
 use crate::pubsub::{Change, Kind};
 use crate::resp::{Out, OwnedArgs};
-use crate::runtime::{Detached, ExecutorId, REPLICATION, SocketId};
+use crate::runtime::{CONTROL, Detached, ExecutorId, SocketId};
 use crate::session::batch::Batch;
 use crate::shard::cluster::BusMessages;
 use crate::shard::control::ControlRequest;
@@ -95,7 +95,7 @@ const _: () = assert!(size_of::<Message>() <= 32);
 
 /// Sends a request or a report to the control executor.
 pub fn send_to_control(io: &mut ShardIo, request: ControlRequest) {
-    io.post(REPLICATION, Message::Control(Box::new(request)));
+    io.post(CONTROL, Message::Control(Box::new(request)));
 }
 
 /// Sends a notice to another shard. [`Shard::notify`] also accepts this shard.

@@ -9,7 +9,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::runtime::{self, REPLICATION, SocketId};
+use crate::runtime::{self, CONTROL, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::control::ControlRequest;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
@@ -54,7 +54,7 @@ impl LateReads {
         }
         if self.waiting.is_empty() {
             let fd = env.shared.upstream_fd.load(Ordering::Relaxed);
-            if fd < 0 || (runtime::unread_bytes(fd) == 0 && io.is_quiet(REPLICATION)) {
+            if fd < 0 || (runtime::unread_bytes(fd) == 0 && io.is_quiet(CONTROL)) {
                 self.due = false;
                 return false;
             }

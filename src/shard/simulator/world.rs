@@ -19,7 +19,7 @@ use crate::keyspace::{Next, Rng};
 use crate::net::Endpoints;
 use crate::observe::digest::key_digest;
 use crate::runtime::Service;
-use crate::runtime::{Core, REPLICATION, SocketId, testing};
+use crate::runtime::{CONTROL, Core, SocketId, testing};
 use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
@@ -174,7 +174,7 @@ impl World {
             let mut moved = shard.clients.has_runnable();
             let before = shard.metrics.command_began();
             shard.resume_waiting(io);
-            for from in (0..io.shards()).chain([REPLICATION]).filter(|from| *from != core) {
+            for from in (0..io.shards()).chain([CONTROL]).filter(|from| *from != core) {
                 for _ in 0..most() {
                     let Some(message) = testing::take(io, from) else { break };
                     shard.on_message(io, from, message);

@@ -34,25 +34,25 @@ pub struct Directory<T> {
     /// Number of directory slots that hold a child.
     children: u32,
     /// Number of position bits consumed by the levels above.
-    used: u8,
+    consumed_bits: u8,
     /// Number of position bits that this level resolves.
     bits: u8,
 }
 
 impl<T> Clone for Directory<T> {
     fn clone(&self) -> Self {
-        Self { slots: self.slots.clone(), children: self.children, used: self.used, bits: self.bits }
+        Self { slots: self.slots.clone(), children: self.children, consumed_bits: self.consumed_bits, bits: self.bits }
     }
 }
 
 impl<T: LocalDepth> Directory<T> {
     pub fn new(child: T) -> Self {
-        Self { used: child.depth(), slots: vec![Some(Arc::new(child))], children: 1, bits: 0 }
+        Self { consumed_bits: child.depth(), slots: vec![Some(Arc::new(child))], children: 1, bits: 0 }
     }
 
     #[inline]
-    pub fn used(&self) -> u8 {
-        self.used
+    pub fn consumed_bits(&self) -> u8 {
+        self.consumed_bits
     }
 
     #[inline]
@@ -63,7 +63,7 @@ impl<T: LocalDepth> Directory<T> {
     /// Returns the number of position bits resolved by this level and those above it.
     #[inline]
     pub fn resolved_bits(&self) -> u8 {
-        self.used + self.bits
+        self.consumed_bits + self.bits
     }
 
     /// Returns the number of children.
@@ -78,7 +78,7 @@ impl<T: LocalDepth> Directory<T> {
 
     #[inline]
     fn index(&self, position: u64) -> usize {
-        directory_index(position, self.used, self.bits)
+        directory_index(position, self.consumed_bits, self.bits)
     }
 
     /// Returns the slot that stores the child covering `position`.
@@ -169,7 +169,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the buddy of the child of the given depth at `position`, if the buddy has the same depth.
     pub fn sibling(&self, position: u64, depth: u8) -> Option<&T> {
-        if depth == self.used {
+        if depth == self.consumed_bits {
             return None;
         }
         let child = self.get(position ^ 1 << (64 - depth));
@@ -195,11 +195,11 @@ impl<T: LocalDepth> Directory<T> {
     pub fn split_off_upper(&mut self) -> Self {
         let slots = self.slots.split_off(self.slots.len() / 2);
         self.slots.shrink_to_fit();
-        self.used += 1;
+        self.consumed_bits += 1;
         self.bits -= 1;
         let children = slots.iter().flatten().count() as u32;
         self.children -= children;
-        let mut upper = Self { slots, children, used: self.used, bits: self.bits };
+        let mut upper = Self { slots, children, consumed_bits: self.consumed_bits, bits: self.bits };
         self.halve_while_possible();
         upper.halve_while_possible();
         upper
@@ -215,7 +215,7 @@ impl<T: LocalDepth> Directory<T> {
         }
         self.slots.append(&mut upper.slots);
         self.children += upper.children;
-        self.used -= 1;
+        self.consumed_bits -= 1;
         self.bits += 1;
     }
 

@@ -88,7 +88,7 @@ struct Node<E: Element> {
 impl<E: Element> LocalDepth for Node<E> {
     #[inline]
     fn depth(&self) -> u8 {
-        self.segments.used()
+        self.segments.consumed_bits()
     }
 }
 

@@ -36,7 +36,7 @@ impl<E: Element> Dict<E> {
             let finest = segment.depth() + FINER_BITS;
             // Use a range no coarser than the cursor's alignment, because earlier positions were already visited.
             let aligned = (u64::BITS - position.trailing_zeros()) as u8;
-            let depth = aligned.clamp(segment.depth() + finer_bits(segment.len(), left), finest);
+            let depth = aligned.clamp(segment.depth() + subdivision_bits(segment.len(), left), finest);
             let mut visited = 0;
             segment.within(position, depth).for_each(|element| {
                 visit(element);
@@ -118,7 +118,7 @@ fn below(random: u64, bound: usize) -> u64 {
 
 /// Returns how many further hash bits are needed to divide a segment of `len` elements into ranges of about `wanted`
 /// elements.
-fn finer_bits(len: usize, wanted: usize) -> u8 {
+fn subdivision_bits(len: usize, wanted: usize) -> u8 {
     (0..FINER_BITS).find(|bits| len >> bits <= wanted).unwrap_or(FINER_BITS)
 }
 

@@ -43,7 +43,7 @@ pub fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize) -> bo
 /// Returns the size that the list would have as a Redis listpack.
 pub fn listpack_bytes(compact: &[u8]) -> u64 {
     let run = run(compact);
-    run.len() as u64 + u64::from(Tally::of_run(run).excess) + LISTPACK_FRAME_BYTES
+    run.len() as u64 + u64::from(Tally::of_run(run).listpack_extra_bytes) + LISTPACK_FRAME_BYTES
 }
 
 /// Returns the packed elements.

@@ -130,8 +130,8 @@ impl List {
     /// Returns the size that the list would have as a Redis listpack.
     #[inline]
     pub fn listpack_bytes(&self) -> u64 {
-        let at_ends = self.front.tally().excess + self.back.tally().excess;
-        self.packed_bytes() + self.middle.sum().excess + u64::from(at_ends) + LISTPACK_FRAME_BYTES
+        let at_ends = self.front.tally().listpack_extra_bytes + self.back.tally().listpack_extra_bytes;
+        self.packed_bytes() + self.middle.sum().listpack_extra_bytes + u64::from(at_ends) + LISTPACK_FRAME_BYTES
     }
 
     /// Returns whether the list is small enough for the compact encoding.

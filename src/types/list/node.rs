@@ -86,7 +86,7 @@ impl Node {
             nodes: 1,
             heap_bytes: allocated_bytes(self.data.len() + COUNTER_BYTES) as u64,
             run_bytes: self.run_bytes.into(),
-            excess: self.tally.excess.into(),
+            listpack_extra_bytes: self.tally.listpack_extra_bytes.into(),
         }
     }
 }
@@ -100,7 +100,7 @@ pub struct Totals {
     /// Uncompressed size of the elements.
     pub run_bytes: u64,
     /// Additional bytes that a Redis listpack would need.
-    pub excess: u64,
+    pub listpack_extra_bytes: u64,
 }
 
 impl Add for Totals {
@@ -113,7 +113,7 @@ impl Add for Totals {
             nodes: self.nodes + other.nodes,
             heap_bytes: self.heap_bytes + other.heap_bytes,
             run_bytes: self.run_bytes + other.run_bytes,
-            excess: self.excess + other.excess,
+            listpack_extra_bytes: self.listpack_extra_bytes + other.listpack_extra_bytes,
         }
     }
 }
@@ -128,7 +128,7 @@ impl Sub for Totals {
             nodes: self.nodes - other.nodes,
             heap_bytes: self.heap_bytes - other.heap_bytes,
             run_bytes: self.run_bytes - other.run_bytes,
-            excess: self.excess - other.excess,
+            listpack_extra_bytes: self.listpack_extra_bytes - other.listpack_extra_bytes,
         }
     }
 }

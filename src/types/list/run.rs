@@ -23,18 +23,18 @@ pub enum Side {
 pub struct Tally {
     pub count: u32,
     /// Additional bytes that the elements would need in a Redis listpack, which is never smaller than the run.
-    pub excess: u32,
+    pub listpack_extra_bytes: u32,
 }
 
 impl Tally {
     #[inline]
     pub fn of(item: Item<'_>) -> Self {
-        Self { count: 1, excess: (entry_len(item) - item.encoded_len() as u64) as u32 }
+        Self { count: 1, listpack_extra_bytes: (entry_len(item) - item.encoded_len() as u64) as u32 }
     }
 
     /// Returns the element count and listpack overhead of `count` copies of `item`.
     pub fn of_copies(item: Item<'_>, count: u32) -> Self {
-        Self { count, excess: Self::of(item).excess * count }
+        Self { count, listpack_extra_bytes: Self::of(item).listpack_extra_bytes * count }
     }
 
     pub fn of_run(run: &[u8]) -> Self {
@@ -47,7 +47,10 @@ impl Add for Tally {
 
     #[inline]
     fn add(self, other: Self) -> Self {
-        Self { count: self.count + other.count, excess: self.excess + other.excess }
+        Self {
+            count: self.count + other.count,
+            listpack_extra_bytes: self.listpack_extra_bytes + other.listpack_extra_bytes,
+        }
     }
 }
 
@@ -56,7 +59,10 @@ impl Sub for Tally {
 
     #[inline]
     fn sub(self, other: Self) -> Self {
-        Self { count: self.count - other.count, excess: self.excess - other.excess }
+        Self {
+            count: self.count - other.count,
+            listpack_extra_bytes: self.listpack_extra_bytes - other.listpack_extra_bytes,
+        }
     }
 }
 

@@ -49,7 +49,7 @@ impl Log {
     /// Iterates over the entries in `start..=end` in reverse order.
     pub fn range_reversed(&self, start: Id, end: Id) -> RangeReversed<'_> {
         let place = if start <= end { self.seek(end) } else { None };
-        RangeReversed { log: self, place, block: None, unread: false, start, end, marks: Vec::new() }
+        RangeReversed { log: self, place, block: None, has_unscanned_entries: false, start, end, marks: Vec::new() }
     }
 }
 
@@ -67,7 +67,7 @@ impl Range<'_> {
         loop {
             let (place, block) = self.current.as_ref()?;
             let Some(mut head) = block.head(self.at, self.before) else {
-                let next = self.log.next_place(*place);
+                let next = self.log.next_position(*place);
                 self.enter(next);
                 continue;
             };
@@ -104,7 +104,7 @@ pub struct RangeReversed<'a> {
     place: Option<BlockPosition>,
     block: Option<OpenedBlock<'a>>,
     /// Whether only the last entry of `block` has been examined.
-    unread: bool,
+    has_unscanned_entries: bool,
     start: Id,
     end: Id,
     /// IDs and offsets of the entries in `block` that have yet to be returned.
@@ -115,8 +115,8 @@ impl RangeReversed<'_> {
     /// Moves to the next entry, leaving its block as the current one.
     fn advance(&mut self) -> Option<Head> {
         loop {
-            if let Some(block) = self.block.as_ref().filter(|_| self.unread) {
-                self.unread = false;
+            if let Some(block) = self.block.as_ref().filter(|_| self.has_unscanned_entries) {
+                self.has_unscanned_entries = false;
                 self.marks.reserve(block.live() as usize);
                 for head in block.heads().take_while(|head| head.id <= self.end) {
                     if head.state == State::Live && head.id >= self.start {
@@ -133,7 +133,7 @@ impl RangeReversed<'_> {
             let block = self.log.block(place)?;
             self.place = if block.first() > self.start { self.log.prev_place(place) } else { None };
             let last = block.last_head().filter(|head| head.state == State::Live);
-            (self.block, self.unread) = (Some(block), true);
+            (self.block, self.has_unscanned_entries) = (Some(block), true);
             if let Some(head) = last.filter(|head| head.id >= self.start && head.id <= self.end) {
                 self.end = head.id.prev()?;
                 return Some(head);

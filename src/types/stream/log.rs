@@ -88,7 +88,7 @@ pub struct Log {
     compression_backoff: CompressionBackoff,
     /// First ID of the block most recently decompressed for a change. It is recompressed when another one is
     /// decompressed.
-    changed: Option<Id>,
+    last_decompressed: Option<Id>,
 }
 
 /// The location of a block, valid until the log changes.
@@ -158,7 +158,7 @@ impl Log {
     fn places_from(&self, id: Id) -> impl Iterator<Item = BlockPosition> {
         let sealed = self.sealed.ceiling(id);
         let first = if self.sealed.at(sealed).is_some() { Some(BlockPosition::Sealed(sealed)) } else { self.back() };
-        let places = std::iter::successors(first, |place| self.next_place(*place));
+        let places = std::iter::successors(first, |place| self.next_position(*place));
         places.skip_while(move |place| self.block_meta(*place).is_some_and(|block| block.first() < id))
     }
 
@@ -280,11 +280,11 @@ impl Log {
 
     /// Must be called before a block is modified. If it is compressed, recompresses the previously modified block, so
     /// that at most one stays decompressed.
-    fn before_change(&mut self, place: BlockPosition) {
+    fn prepare_block_for_write(&mut self, place: BlockPosition) {
         let BlockPosition::Sealed(position) = place else { return };
         let Some((id, block)) = self.sealed.at(position) else { return };
         if block.is_compressed()
-            && let Some(before) = self.changed.replace(id).and_then(|id| self.sealed.find(id))
+            && let Some(before) = self.last_decompressed.replace(id).and_then(|id| self.sealed.find(id))
             && before != Position::FIRST
         {
             self.compress(before);
@@ -369,7 +369,7 @@ impl Log {
             self.remove_block(place);
             from = None;
         } else {
-            self.before_change(place);
+            self.prepare_block_for_write(place);
             if let Some(block) = self.block_mut(place) {
                 block.mark_deleted(head.at);
             }
@@ -487,7 +487,7 @@ impl Log {
 
     /// Returns the position of the next block, or `None` after the tail.
     #[inline]
-    pub(super) fn next_place(&self, place: BlockPosition) -> Option<BlockPosition> {
+    pub(super) fn next_position(&self, place: BlockPosition) -> Option<BlockPosition> {
         let BlockPosition::Sealed(position) = place else { return None };
         let next = self.sealed.next(position);
         Some(if self.sealed.at(next).is_some() { BlockPosition::Sealed(next) } else { BlockPosition::Tail })
@@ -590,7 +590,7 @@ impl Log {
             if let BlockPosition::Sealed(position) = at {
                 bytes += self.sealed.at(position).map_or(0, |(_, block)| block.heap_bytes());
             }
-            place = self.next_place(at);
+            place = self.next_position(at);
         }
         assert_eq!((live, bytes), (self.length, self.sealed_bytes));
         assert!(last <= Some(self.last_id));

@@ -145,16 +145,16 @@ impl Inner {
 
     pub fn split_off(&mut self, at: usize) -> Self {
         // Allocate the full capacity, so that the node is not reallocated as it fills.
-        fn off<T>(list: &mut Vec<T>, at: usize) -> Vec<T> {
+        fn split_off_tail<T>(list: &mut Vec<T>, at: usize) -> Vec<T> {
             let mut right = Vec::with_capacity(MAX_CHILDREN);
             right.extend(list.drain(at..));
             right
         }
         let mut right = Self {
             shared: Vec::new(),
-            keys: off(&mut self.keys, at),
-            counts: off(&mut self.counts, at),
-            children: off(&mut self.children, at),
+            keys: split_off_tail(&mut self.keys, at),
+            counts: split_off_tail(&mut self.counts, at),
+            children: split_off_tail(&mut self.children, at),
         };
         self.recompute_prefix();
         right.recompute_prefix();

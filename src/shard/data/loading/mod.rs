@@ -13,7 +13,7 @@ use crate::commands::Error;
 use crate::keyspace::{Incoming, KeyHash, Kind, NewCollection, NewStr, Policy, Value};
 use crate::rdb::frame::{Frame, decode_frame};
 use crate::rdb::{self, Reason, Record, Records, Text};
-use crate::runtime::REPLICATION;
+use crate::runtime::CONTROL;
 use crate::script::Libraries;
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::MAX_STRING_BYTES;
@@ -239,7 +239,7 @@ impl Shard {
             self.transactions.note_all_modified(database);
         }
         // The control executor stands in as the flush's coordinator.
-        self.invalidator().announce_flush(io, (REPLICATION, moment));
+        self.invalidator().announce_flush(io, (CONTROL, moment));
     }
 }
 

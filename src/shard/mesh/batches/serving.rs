@@ -3,7 +3,7 @@
 use crate::journal::log::LogBlock;
 use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::{Args, Out};
-use crate::runtime::REPLICATION;
+use crate::runtime::CONTROL;
 use crate::session::batch::{Batch, Request, Response};
 use crate::shard::data::eviction::is_memory_full;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_PER_TURN_BYTES};
@@ -203,7 +203,7 @@ impl Shard {
         if call.tracks {
             self.remember_reads(io, &call, args, Reader::new(from, request.origin.socket, request.origin.sequence));
         }
-        if from == REPLICATION {
+        if from == CONTROL {
             // Normally the client's shard counts a command, but the control executor keeps no command statistics.
             self.metrics.record(call.id, &response);
             if self.metrics.slots.is_enabled() {

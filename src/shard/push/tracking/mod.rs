@@ -248,7 +248,7 @@ impl Invalidator<'_> {
         own: Place,
         cause: Cause,
     ) {
-        let author = author.map(|(shard, socket)| Tracker { shard: shard, socket });
+        let author = author.map(|(shard, socket)| Tracker { shard, socket });
         if !self.tracking.prefixes.is_empty() {
             // As in Redis, an expiry has no author for BCAST, but has one for the readers below.
             let author = if cause == Cause::Command { author } else { None };

@@ -19,7 +19,7 @@ use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
 use crate::shard::cluster::ScriptSlots;
 use crate::shard::data::Data;
-use crate::shard::limits::{SCRIPT_FETCHES, SCRIPT_KEYS, SCRIPT_UNTOLD_BYTES};
+use crate::shard::limits::{SCRIPT_DEFERRED_BYTES, SCRIPT_FETCHES, SCRIPT_KEYS};
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Reader;
@@ -156,7 +156,7 @@ impl Footprint {
 
     /// Returns whether the footprint exceeds the limits on rollback state.
     pub fn is_too_large(&self) -> bool {
-        self.deferred_bytes > SCRIPT_UNTOLD_BYTES
+        self.deferred_bytes > SCRIPT_DEFERRED_BYTES
             || self.keys.len() > SCRIPT_KEYS
             || self.fetches.len() >= SCRIPT_FETCHES
     }
