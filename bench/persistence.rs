@@ -10,6 +10,7 @@ mod common;
 #[allow(dead_code)] // only partly used
 mod load;
 #[path = "compare/stats.rs"]
+#[allow(dead_code)] // only partly used
 mod stats;
 
 use clap::{Arg, ArgAction, Command, value_parser};

@@ -4,40 +4,40 @@
 //! `src/README.md` describes the layers and where to find what.
 
 pub mod acl;
-pub mod admin;
-pub mod balance;
+mod admin;
+mod balance;
 pub mod base;
-pub mod cluster;
+mod cluster;
 pub mod commands;
 pub mod config;
 pub mod control;
 pub mod journal;
 pub mod keyspace;
-pub mod net;
+mod net;
 pub mod node;
 pub mod observe;
 pub mod persistence;
-pub mod pubsub;
+mod pubsub;
 pub mod rdb;
 pub mod resp;
 pub mod runtime;
-pub mod script;
-pub mod sentinel;
-pub mod session;
+mod script;
+mod sentinel;
+mod session;
 pub mod shard;
 #[cfg(test)]
 #[allow(unreachable_pub, reason = "the file is shared with the suites in tests/")]
 #[path = "../tests/common/skip.rs"]
 mod skip;
 pub mod slots;
-pub mod snapshot;
+mod snapshot;
 pub mod tracking;
-pub mod transaction;
+mod transaction;
 pub mod types;
 
 /// Former paths of items that are in [`control`].
 #[deprecated(note = "use `basalt::control`")]
 pub mod replication {
     pub use crate::control::cluster;
-    pub use crate::control::replication::{primary, replica};
+    pub use crate::control::replication::replica;
 }

@@ -20,10 +20,10 @@ const BINS: usize = 300;
 const BYTES_PER_KEY: u64 = 250;
 
 /// A ping's send time, relative to the start of the run, and its latency.
-pub type Ping = (Duration, Duration);
+pub(crate) type Ping = (Duration, Duration);
 
 /// Pings every millisecond until `done` is set.
-pub fn ping_until(conn: &mut Conn, start: Instant, done: &AtomicBool) -> Result<Vec<Ping>, Error> {
+pub(crate) fn ping_until(conn: &mut Conn, start: Instant, done: &AtomicBool) -> Result<Vec<Ping>, Error> {
     let mut pings = Vec::new();
     let mut next = Instant::now();
     while !done.load(Ordering::Relaxed) {
@@ -73,7 +73,7 @@ fn available_memory() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let keys = options.keys.unwrap_or(if options.quick { KEYS / 20 } else { KEYS });
     let needed = keys * BYTES_PER_KEY;
     if available_memory() < needed {

@@ -82,7 +82,7 @@ fn measure(case: &str, peer: &Peer, members: u64) -> Result<(Vec<u64>, Duration)
 }
 
 /// Runs the `--large` benchmark.
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let members = options.keys.unwrap_or(if options.quick { MEMBERS / 20 } else { MEMBERS });
     pin_this_thread(1)?;
     println!("a set of {members} members; one ping per millisecond until half a second after the end\n");

@@ -6,18 +6,18 @@ use crate::rounds::{self, Round};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-pub const KEYS: u64 = 100_000;
-pub const VALUE_BYTES: usize = 64;
+pub(crate) const KEYS: u64 = 100_000;
+pub(crate) const VALUE_BYTES: usize = 64;
 /// Keys per MGET or MSET in the multi-key mix.
-pub const KEYS_PER_COMMAND: usize = 10;
+pub(crate) const KEYS_PER_COMMAND: usize = 10;
 
-pub enum Generator {
+pub(crate) enum Generator {
     Memtier(PathBuf),
     RedisBenchmark(PathBuf),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mix {
+pub(crate) enum Mix {
     /// SET and GET, 1 to 10.
     SetGet,
     /// MSET and MGET of ten keys, 1 to 10.
@@ -26,12 +26,12 @@ pub enum Mix {
     Round(Round),
 }
 
-pub enum Amount {
+pub(crate) enum Amount {
     Requests(u64),
     Seconds(u64),
 }
 
-pub struct Job {
+pub(crate) struct Job {
     pub port: u16,
     pub clients: u64,
     pub pipeline: u64,
@@ -44,7 +44,7 @@ pub struct Job {
 
 /// The result of one run. Latencies are in milliseconds, or NaN if the generator does not report them.
 #[derive(Clone, Copy, Debug)]
-pub struct Load {
+pub(crate) struct Load {
     pub requests: f64,
     pub per_second: f64,
     pub p50: f64,
@@ -53,7 +53,7 @@ pub struct Load {
 }
 
 impl Generator {
-    pub fn find() -> Result<Generator, Error> {
+    pub(crate) fn find() -> Result<Generator, Error> {
         if let Some(path) = program("MEMTIER", "memtier_benchmark") {
             return Ok(Generator::Memtier(path));
         }
@@ -66,7 +66,7 @@ impl Generator {
         }
     }
 
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Generator::Memtier(_) => "memtier_benchmark",
             Generator::RedisBenchmark(_) => "redis-benchmark",
@@ -74,7 +74,7 @@ impl Generator {
     }
 
     /// Returns the key that the generator requests for `number`.
-    pub fn key(&self, mix: Mix, number: u64) -> String {
+    pub(crate) fn key(&self, mix: Mix, number: u64) -> String {
         match (self, mix) {
             (_, Mix::Round(round)) => round.key(number),
             (Generator::Memtier(_), _) => format!("memtier-{}", number + 1),
@@ -82,11 +82,11 @@ impl Generator {
         }
     }
 
-    pub fn can_do(&self, job_nodes: Option<usize>) -> bool {
+    pub(crate) fn can_do(&self, job_nodes: Option<usize>) -> bool {
         matches!(self, Generator::Memtier(_)) || job_nodes.is_none()
     }
 
-    pub fn run(&self, job: &Job) -> Result<Load, Error> {
+    pub(crate) fn run(&self, job: &Job) -> Result<Load, Error> {
         if let Mix::Round(round) = job.mix {
             return rounds::run(round, job);
         }
@@ -185,7 +185,7 @@ fn planned(job: &Job) -> u64 {
 }
 
 /// Parses redis-benchmark's CSV output for a run of `requests` requests.
-pub fn read_redis_benchmark(output: &str, requests: f64) -> Option<Load> {
+pub(crate) fn read_redis_benchmark(output: &str, requests: f64) -> Option<Load> {
     let fields: Vec<f64> = output
         .lines()
         .filter(|line| !line.starts_with("\"test\""))

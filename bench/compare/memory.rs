@@ -26,13 +26,13 @@ fn measure(peer: &Peer, keys: u64) -> Result<Sample, Error> {
     })
 }
 
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     table(options, peers)?.print(1);
     Ok(())
 }
 
 /// Measures every peer and returns the medians.
-pub fn table(options: &Options, peers: &[Peer]) -> Result<Table, Error> {
+pub(crate) fn table(options: &Options, peers: &[Peer]) -> Result<Table, Error> {
     let keys = options.keys.unwrap_or(if options.quick { KEYS / 10 } else { KEYS });
     let data = (KEY_BYTES + VALUE_BYTES) as f64;
     println!("{keys} keys of {KEY_BYTES} bytes with values of {VALUE_BYTES}, {} rounds", options.rounds);

@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Basalt,
     /// Redis and Valkey take the same options.
     Redis,
     Pogocache,
 }
 
-pub struct Peer {
+pub(crate) struct Peer {
     pub name: &'static str,
     pub kind: Kind,
     pub binary: PathBuf,
@@ -28,14 +28,14 @@ pub struct Peer {
 
 /// The CPUs on which a process may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cpus {
+pub(crate) enum Cpus {
     Any,
     Only(usize),
 }
 
 /// Start-up options for a server. Threaded peers use `shards` as their thread count. 0 selects the server's default.
 #[derive(Clone, Copy, Debug)]
-pub struct Setup {
+pub(crate) struct Setup {
     pub shards: usize,
     pub cpus: Cpus,
     pub core_endpoints: bool,
@@ -44,7 +44,7 @@ pub struct Setup {
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The program named by the environment variable, else the first of that name on PATH.
-pub fn program(variable: &str, name: &str) -> Option<PathBuf> {
+pub(crate) fn program(variable: &str, name: &str) -> Option<PathBuf> {
     if let Some(path) = std::env::var_os(variable) {
         return Some(PathBuf::from(path));
     }
@@ -52,7 +52,7 @@ pub fn program(variable: &str, name: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
 }
 
-pub fn find() -> Result<Vec<Peer>, Error> {
+pub(crate) fn find() -> Result<Vec<Peer>, Error> {
     let basalt =
         std::env::var_os("BASALT_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_basalt")), PathBuf::from);
     let mut peers = vec![Peer::new("basalt", Kind::Basalt, basalt)?];
@@ -86,7 +86,7 @@ fn free_port() -> Result<u16, Error> {
 }
 
 /// Pins a command to one CPU before it starts.
-pub fn pin(command: &mut Command, cpus: Cpus) {
+pub(crate) fn pin(command: &mut Command, cpus: Cpus) {
     let Cpus::Only(cpu) = cpus else { return };
     // SAFETY: between fork and exec only one system call is made, on a set that lives on the stack.
     unsafe {
@@ -102,7 +102,7 @@ pub fn pin(command: &mut Command, cpus: Cpus) {
 }
 
 /// Pins the calling thread, and any threads that it starts later, to one CPU.
-pub fn pin_this_thread(cpu: usize) -> Result<(), Error> {
+pub(crate) fn pin_this_thread(cpu: usize) -> Result<(), Error> {
     // SAFETY: the set lives on the stack for the call; 0 names the calling thread.
     let done = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
@@ -113,7 +113,7 @@ pub fn pin_this_thread(cpu: usize) -> Result<(), Error> {
 }
 
 /// A running server, which is killed on drop.
-pub struct Running {
+pub(crate) struct Running {
     child: Child,
     pub port: u16,
     dir: PathBuf,
@@ -121,11 +121,11 @@ pub struct Running {
 }
 
 impl Running {
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub fn conn(&self) -> Result<Conn, Error> {
+    pub(crate) fn conn(&self) -> Result<Conn, Error> {
         Ok(Conn::try_open(&format!("127.0.0.1:{}", self.port))?)
     }
 }
@@ -182,7 +182,7 @@ impl Peer {
         args
     }
 
-    pub fn start(&self, setup: &Setup) -> Result<Running, Error> {
+    pub(crate) fn start(&self, setup: &Setup) -> Result<Running, Error> {
         let port = free_port()?;
         let dir = std::env::temp_dir().join(format!("basalt-bench-{}-{port}", std::process::id()));
         fs::create_dir_all(&dir)?;
@@ -212,7 +212,7 @@ impl Peer {
 }
 
 /// Sets `count` keys through one pipelined connection.
-pub fn fill(conn: &mut Conn, count: u64, key: impl Fn(u64) -> String, value: &[u8]) -> Result<(), Error> {
+pub(crate) fn fill(conn: &mut Conn, count: u64, key: impl Fn(u64) -> String, value: &[u8]) -> Result<(), Error> {
     const BATCH: u64 = 200;
     let mut bytes = Vec::new();
     for first in (0..count).step_by(BATCH as usize) {
@@ -233,7 +233,7 @@ pub fn fill(conn: &mut Conn, count: u64, key: impl Fn(u64) -> String, value: &[u
 }
 
 /// Returns `used_memory` from INFO, if the server reports it.
-pub fn used_memory(conn: &mut Conn) -> Option<u64> {
+pub(crate) fn used_memory(conn: &mut Conn) -> Option<u64> {
     conn.send(&["INFO", "memory"]).ok()?;
     let Ok(Reply::Bulk(text)) = conn.read() else { return None };
     let text = String::from_utf8_lossy(&text).into_owned();

@@ -180,7 +180,7 @@ fn measure(scenario: &Scenario, peer: &Peer, options: &Options) -> Result<Sample
     })
 }
 
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     println!(
         "{} rounds, {} publishing connections, {PAYLOAD_BYTES}-byte messages, 2 shards\n",
         options.rounds, options.clients

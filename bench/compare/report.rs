@@ -23,7 +23,7 @@ const RUN_SECONDS: u64 = 2;
 const START_MARKER: &str = "<!-- figures -->\n";
 const END_MARKER: &str = "<!-- /figures -->";
 
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("bench");
     let readme = fs::read_to_string(folder.join("README.md"))?;
     let (before, rest) = readme.split_once(START_MARKER).ok_or("bench/README.md has no start marker")?;

@@ -17,7 +17,7 @@ const REQUESTS: usize = 8192;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     MSet,
     MGet,
     /// MULTI, five GETs and five SETs, EXEC, written at once.
@@ -25,7 +25,7 @@ pub enum Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Round {
+pub(crate) struct Round {
     pub kind: Kind,
     /// Whether the keys of a request have one hash tag.
     pub tagged: bool,
@@ -46,7 +46,7 @@ impl Random {
 
 impl Round {
     /// Returns the key for `number`. If tagged, each run of ten keys shares a hash tag.
-    pub fn key(&self, number: u64) -> String {
+    pub(crate) fn key(&self, number: u64) -> String {
         if self.tagged {
             format!("{{{}}}:{number:06}", number / KEYS_PER_COMMAND as u64)
         } else {
@@ -118,7 +118,7 @@ struct Client {
 }
 
 /// Runs the load in its own thread, on the CPU that the job names.
-pub fn run(round: Round, job: &Job) -> Result<Load, Error> {
+pub(crate) fn run(round: Round, job: &Job) -> Result<Load, Error> {
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             if let Cpus::Only(cpu) = job.cpus {

@@ -22,7 +22,7 @@ struct Scenario {
     factor: u64,
 }
 
-pub const PLOT_FILE: &str = "compare.svg";
+pub(crate) const PLOT_FILE: &str = "compare.svg";
 
 const BASE_REQUESTS: u64 = 500_000;
 
@@ -85,7 +85,7 @@ const SCENARIOS: [Scenario; 18] = [
     round("block-one", "the same with 1 shard pinned", RoundKind::Block, true, PINNED),
 ];
 
-pub fn list() {
+pub(crate) fn list() {
     for scenario in &SCENARIOS {
         println!("{:<14} {}", scenario.name, scenario.what);
     }
@@ -93,7 +93,7 @@ pub fn list() {
 
 /// One run of one server: the generator's report and the server's resource use.
 #[derive(Clone, Copy)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub load: Load,
     pub cpu_us: f64,
     /// The fraction of CPU time spent in user mode.
@@ -102,7 +102,7 @@ pub struct Sample {
 }
 
 /// The runs of one server in one scenario.
-pub struct Row<'a> {
+pub(crate) struct Row<'a> {
     scenario: &'static Scenario,
     pub peer: &'a Peer,
     samples: Vec<Sample>,
@@ -110,11 +110,11 @@ pub struct Row<'a> {
 }
 
 impl Row<'_> {
-    pub fn scenario_name(&self) -> &'static str {
+    pub(crate) fn scenario_name(&self) -> &'static str {
         self.scenario.name
     }
 
-    pub fn median(&self, of: fn(&Sample) -> f64) -> f64 {
+    pub(crate) fn median(&self, of: fn(&Sample) -> f64) -> f64 {
         median(&self.samples.iter().map(of).collect::<Vec<_>>())
     }
 }
@@ -171,7 +171,7 @@ fn measure(scenario: &Scenario, peer: &Peer, generator: &Generator, options: &Op
     })
 }
 
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let is_chosen =
         |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part.as_str()));
     let rows = measure_all(options, peers, is_chosen)?;
@@ -180,7 +180,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
 }
 
 /// Runs the chosen scenarios against every peer, interleaved within each round.
-pub fn measure_all<'a>(
+pub(crate) fn measure_all<'a>(
     options: &Options,
     peers: &'a [Peer],
     is_chosen: impl Fn(&str) -> bool,
@@ -283,7 +283,7 @@ fn print(rows: &[Row], options: &Options) {
 }
 
 /// Plots the CPU time per request. `label` maps a scenario's name to its caption.
-pub fn plot(rows: &[Row], label: fn(&str) -> &str) -> Result<(), Error> {
+pub(crate) fn plot(rows: &[Row], label: fn(&str) -> &str) -> Result<(), Error> {
     let mut groups: Vec<Group> = Vec::new();
     for row in rows {
         let name = label(row.scenario.name);

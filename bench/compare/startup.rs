@@ -27,7 +27,7 @@ fn measure(peer: &Peer, shards: usize, idle: Duration) -> Result<Sample, Error> 
     })
 }
 
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let idle = if options.quick { IDLE / 5 } else { IDLE };
     println!("{} rounds, {idle:?} idle each", options.rounds);
     let mut rows: Vec<(&Peer, usize, Vec<Sample>)> = Vec::new();

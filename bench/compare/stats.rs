@@ -2,7 +2,7 @@
 
 use std::fs;
 
-pub fn median(values: &[f64]) -> f64 {
+pub(crate) fn median(values: &[f64]) -> f64 {
     let mut values: Vec<f64> = values.iter().copied().filter(|v| v.is_finite()).collect();
     if values.is_empty() {
         return f64::NAN;
@@ -13,38 +13,38 @@ pub fn median(values: &[f64]) -> f64 {
 }
 
 /// Returns the percentile `share` (0 to 1) of the sorted values.
-pub fn percentile(sorted: &[u64], share: f64) -> u64 {
+pub(crate) fn percentile(sorted: &[u64], share: f64) -> u64 {
     let at = ((sorted.len() as f64 * share).ceil() as usize).clamp(1, sorted.len().max(1)) - 1;
     sorted.get(at).copied().unwrap_or(0)
 }
 
 /// Formats a number for a table, with a dash for a non-finite value.
-pub fn format_number(value: f64, decimals: usize) -> String {
+pub(crate) fn format_number(value: f64, decimals: usize) -> String {
     if value.is_finite() { format!("{value:.decimals$}") } else { "-".to_owned() }
 }
 
-pub struct Table {
+pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub fn new(head: &[&str]) -> Table {
+    pub(crate) fn new(head: &[&str]) -> Table {
         Table { rows: vec![head.iter().map(|&s| s.to_owned()).collect()] }
     }
 
-    pub fn row(&mut self, cells: Vec<String>) {
+    pub(crate) fn row(&mut self, cells: Vec<String>) {
         self.rows.push(cells);
     }
 
     /// Returns the table in Markdown.
-    pub fn markdown(&self) -> String {
+    pub(crate) fn markdown(&self) -> String {
         let mut lines: Vec<String> = self.rows.iter().map(|row| format!("| {} |\n", row.join(" | "))).collect();
         lines.insert(1, format!("{}|\n", "|---".repeat(self.rows[0].len())));
         lines.concat()
     }
 
     /// Prints the table. The first `text_columns` columns are left-aligned, the others right-aligned.
-    pub fn print(&self, text_columns: usize) {
+    pub(crate) fn print(&self, text_columns: usize) {
         let columns = self.rows[0].len();
         let widths: Vec<usize> = (0..columns)
             .map(|c| self.rows.iter().filter_map(|row| row.get(c)).map(|cell| cell.chars().count()).max().unwrap_or(0))
@@ -72,7 +72,7 @@ impl Table {
 }
 
 /// Returns the CPU model, CPU count and kernel version, which the results depend on.
-pub fn machine() -> String {
+pub(crate) fn machine() -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpuinfo = read("/proc/cpuinfo");
     let model =

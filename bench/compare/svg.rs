@@ -5,18 +5,18 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 
-pub struct Bar {
+pub(crate) struct Bar {
     pub name: String,
     /// Stacked, from the axis outward.
     pub parts: [f64; 2],
 }
 
-pub struct Group {
+pub(crate) struct Group {
     pub name: String,
     pub bars: Vec<Bar>,
 }
 
-pub struct Line {
+pub(crate) struct Line {
     pub name: String,
     pub points: Vec<(f64, f64)>,
 }
@@ -52,7 +52,7 @@ fn rect(out: &mut String, x: f64, y: f64, wide: f64, fill: &str) {
     let _ = writeln!(out, r#"<rect x="{x:.1}" y="{y:.1}" width="{:.1}" height="{BAR}" fill="{fill}"/>"#, wide.max(0.0));
 }
 
-pub fn bars(file: &str, title: &str, note: &str, groups: &[Group]) -> Result<(), Error> {
+pub(crate) fn bars(file: &str, title: &str, note: &str, groups: &[Group]) -> Result<(), Error> {
     let sums = groups.iter().flat_map(|g| &g.bars).map(|bar| bar.parts.iter().sum::<f64>());
     let most = sums.filter(|sum| sum.is_finite()).fold(f64::MIN_POSITIVE, f64::max);
     let mut body = String::new();
@@ -77,7 +77,7 @@ pub fn bars(file: &str, title: &str, note: &str, groups: &[Group]) -> Result<(),
 }
 
 /// Plots lines over a common x axis. The y axis is logarithmic, because the plot is meant to show stalls.
-pub fn lines(file: &str, title: &str, note: &str, lines: &[Line]) -> Result<(), Error> {
+pub(crate) fn lines(file: &str, title: &str, note: &str, lines: &[Line]) -> Result<(), Error> {
     const HIGH: f64 = 300.0;
     let all = || lines.iter().flat_map(|line| &line.points);
     let right = all().map(|p| p.0).fold(f64::MIN_POSITIVE, f64::max);
@@ -108,7 +108,7 @@ pub fn lines(file: &str, title: &str, note: &str, lines: &[Line]) -> Result<(), 
 }
 
 /// Returns the folder that receives the plots.
-pub fn folder() -> PathBuf {
+pub(crate) fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/bench")
 }
 

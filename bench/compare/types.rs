@@ -99,7 +99,7 @@ const VALUES: &[(&str, &str)] = &[
 ];
 
 /// Sends a command for each number up to `count`.
-pub fn fill(conn: &mut Conn, command: &str, count: u64) -> Result<(), Error> {
+pub(crate) fn fill(conn: &mut Conn, command: &str, count: u64) -> Result<(), Error> {
     const BATCH: u64 = 200;
     let words: Vec<&str> = command.split(' ').collect();
     for first in (1..=count).step_by(BATCH as usize) {
@@ -161,7 +161,7 @@ fn measure(peer: &Peer, request: &Request, elements: u64, requests: u64) -> Resu
 }
 
 /// Runs the `--types` benchmark.
-pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let part = if options.quick { 20 } else { 1 };
     let (elements, requests) = (options.keys.unwrap_or(ELEMENTS / part), options.requests.unwrap_or(REQUESTS / part));
     let peers: Vec<&Peer> = peers.iter().filter(|peer| peer.kind != Kind::Pogocache).collect();
@@ -198,7 +198,7 @@ pub fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
 }
 
 /// Runs the `--type-memory` benchmark.
-pub fn run_memory(options: &Options, peers: &[Peer]) -> Result<(), Error> {
+pub(crate) fn run_memory(options: &Options, peers: &[Peer]) -> Result<(), Error> {
     let count = options.keys.unwrap_or(if options.quick { ELEMENTS / 20 } else { ELEMENTS });
     let peers: Vec<&Peer> = peers.iter().filter(|peer| peer.kind != Kind::Pogocache).collect();
     println!("{count} elements, by used_memory\n");

@@ -83,7 +83,7 @@ fn reshard(kind: Kind, keys: &[String]) -> Result<[f64; 2], Error> {
     Ok([took.as_secs_f64(), slowest.as_secs_f64() * 1000.0])
 }
 
-pub fn run(options: &Options) -> Result<(), Error> {
+pub(crate) fn run(options: &Options) -> Result<(), Error> {
     let basalt = Kind::Basalt(options.shards);
     let kinds = [(Kind::Redis, None), (basalt, None), (basalt, Some("300"))];
     let rounds: Vec<_> =

@@ -55,7 +55,7 @@ fn measure(kind: Kind, (sentinel, refused_ms): (Kind, Option<u32>)) -> Result<f6
     })
 }
 
-pub fn run(options: &Options) -> Result<(), Error> {
+pub(crate) fn run(options: &Options) -> Result<(), Error> {
     let mut kinds = vec![(Kind::Redis, SENTINELS[0])];
     kinds.extend(SENTINELS.map(|sentinels| (Kind::Basalt(options.shards), sentinels)));
     let mut all: Vec<Vec<f64>> = vec![Vec::new(); kinds.len()];

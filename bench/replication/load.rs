@@ -12,12 +12,12 @@ const OK_BYTES: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A key of 20 bytes.
-pub fn key(number: u64) -> String {
+pub(crate) fn key(number: u64) -> String {
     format!("key:{number:016}")
 }
 
 /// Sets all keys through one connection.
-pub fn fill(port: u16, keys: u64) -> Result<(), Error> {
+pub(crate) fn fill(port: u16, keys: u64) -> Result<(), Error> {
     const BATCH: u64 = 500;
     let mut conn = Conn::try_open(&format!("127.0.0.1:{port}"))?;
     let value = [b'v'; VALUE_BYTES];
@@ -38,7 +38,7 @@ pub fn fill(port: u16, keys: u64) -> Result<(), Error> {
 }
 
 #[derive(Clone, Copy)]
-pub struct Writers {
+pub(crate) struct Writers {
     pub port: u16,
     pub clients: usize,
     pub pipeline: usize,
@@ -49,19 +49,19 @@ pub struct Writers {
 }
 
 /// The condition on which the writers stop.
-pub enum Until<'a> {
+pub(crate) enum Until<'a> {
     Sent(u64),
     Flag(&'a AtomicBool),
 }
 
 /// The result of a run, with the completion time and latency (ns) of each pipeline.
-pub struct Writes {
+pub(crate) struct Writes {
     pub requests: u64,
     pub took: Duration,
     pub answered: Vec<(Instant, u64)>,
 }
 
-pub struct Latency {
+pub(crate) struct Latency {
     pub p99_ms: f64,
     pub worst_ms: f64,
     pub count: usize,
@@ -69,7 +69,7 @@ pub struct Latency {
 
 impl Writes {
     /// Returns the latencies of the pipelines that completed between `from` and `to`.
-    pub fn latency(&self, from: Instant, to: Instant) -> Latency {
+    pub(crate) fn latency(&self, from: Instant, to: Instant) -> Latency {
         let within = self.answered.iter().filter(|(at, _)| *at >= from && *at <= to);
         let mut all: Vec<u64> = within.map(|(_, nanoseconds)| *nanoseconds).collect();
         all.sort_unstable();
@@ -89,7 +89,7 @@ struct Client {
 }
 
 impl Writers {
-    pub fn new(port: u16, clients: usize, pipeline: usize, keys: u64) -> Writers {
+    pub(crate) fn new(port: u16, clients: usize, pipeline: usize, keys: u64) -> Writers {
         Writers { port, clients, pipeline, keys, value_bytes: VALUE_BYTES, pipelines: 2048 }
     }
 
@@ -107,7 +107,7 @@ impl Writers {
         (0..self.pipelines).map(|_| one(&mut random)).collect()
     }
 
-    pub fn run(&self, until: &Until) -> Result<Writes, Error> {
+    pub(crate) fn run(&self, until: &Until) -> Result<Writes, Error> {
         let pipelines = self.pipelines();
         let start = Instant::now();
         let mut clients = Vec::new();
@@ -151,7 +151,7 @@ impl Writers {
 }
 
 /// Peak resident bytes of a process while `run` runs.
-pub fn peak<T>(pid: u32, run: impl FnOnce() -> T) -> (T, u64) {
+pub(crate) fn peak<T>(pid: u32, run: impl FnOnce() -> T) -> (T, u64) {
     let (stop, most) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -27,6 +27,7 @@ mod cluster_support;
 #[path = "../../tests/common/mod.rs"]
 mod common;
 #[path = "../compare/stats.rs"]
+#[allow(dead_code)] // only partly used
 mod stats;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -103,7 +104,7 @@ impl Options {
     }
 }
 
-pub fn name(kind: Kind) -> String {
+fn name(kind: Kind) -> String {
     match kind {
         Kind::Basalt(shards) => format!("basalt, {shards} shards"),
         Kind::Redis => "redis-server".to_owned(),

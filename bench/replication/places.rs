@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 
 /// The CPUs assigned to each part of a run.
-pub struct CpuAssignment {
+pub(crate) struct CpuAssignment {
     pub primary: Range<usize>,
     pub replica: Range<usize>,
     /// The load generator may use any CPU. Pinned to the replica's CPU it would get half of it, however little the
@@ -15,7 +15,7 @@ pub struct CpuAssignment {
 }
 
 impl CpuAssignment {
-    pub fn here() -> CpuAssignment {
+    pub(crate) fn here() -> CpuAssignment {
         let all = 0..processors();
         let replica = if all.len() == 1 { 0..1 } else { 1..all.len() };
         CpuAssignment { primary: 0..1, replica, generator: all }
@@ -38,7 +38,7 @@ fn threads(pid: u32) -> Result<Vec<(libc::pid_t, String)>, Error> {
 }
 
 /// Pins a process's current threads, and any that they start, to the given CPUs.
-pub fn pin(pid: u32, processors: &Range<usize>) -> Result<(), Error> {
+pub(crate) fn pin(pid: u32, processors: &Range<usize>) -> Result<(), Error> {
     threads(pid)?.into_iter().try_for_each(|(thread, _)| pin_thread(thread, processors))
 }
 
@@ -57,7 +57,7 @@ fn pin_thread(thread: libc::pid_t, processors: &Range<usize>) -> Result<(), Erro
 
 /// Gives the named threads exactly `percent` of one CPU, which simulates a slower dedicated CPU. Other threads get the
 /// remaining time, as they would on a machine with more CPUs.
-pub fn limit_cpu(pid: u32, named: &str, percent: u64) -> Result<(), Error> {
+pub(crate) fn limit_cpu(pid: u32, named: &str, percent: u64) -> Result<(), Error> {
     const PERIOD_NS: u64 = 10_000_000;
     for (thread, _) in threads(pid)?.into_iter().filter(|(_, name)| name.starts_with(named)) {
         // SCHED_DEADLINE requires that the thread may run on every CPU.

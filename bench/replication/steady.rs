@@ -86,7 +86,7 @@ fn wait(what: &str, mut condition: impl FnMut() -> bool) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn run(options: &Options) -> Result<(), Error> {
+pub(crate) fn run(options: &Options) -> Result<(), Error> {
     let mut kinds = vec![Kind::Redis, Kind::Basalt(1)];
     kinds.retain(|kind| *kind != Kind::Redis || !options.without_redis);
     let mut all: Vec<Samples> = kinds.iter().map(|_| Samples::default()).collect();

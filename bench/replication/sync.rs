@@ -70,7 +70,7 @@ fn busy(primary: &Node, replica: Kind, options: &Options, samples: &mut Samples)
     Ok(())
 }
 
-pub fn run(options: &Options) -> Result<(), Error> {
+pub(crate) fn run(options: &Options) -> Result<(), Error> {
     let basalt = Kind::Basalt(options.shards);
     let primaries = [Node::start(Kind::Redis, DIRECTIVES), Node::start(basalt, DIRECTIVES)];
     for primary in &primaries {

@@ -30,24 +30,24 @@ pub(super) struct CommandSet {
 }
 
 impl CommandSet {
-    pub fn all(base: Sign) -> CommandSet {
+    pub(super) fn all(base: Sign) -> CommandSet {
         CommandSet { base, ..CommandSet::default() }
     }
 
     #[inline]
-    pub fn allows(&self, id: CommandId, args: &Args<'_>) -> bool {
+    pub(super) fn allows(&self, id: CommandId, args: &Args<'_>) -> bool {
         let is_exception = self.exceptions.get(id.index() / 64).is_some_and(|bits| bits >> (id.index() % 64) & 1 == 1);
         let is_first = |word: &[u8]| args.opt(1).is_some_and(|first| first.eq_ignore_ascii_case(word));
         is_exception != (self.base == Sign::Allow)
             || self.first_arguments.iter().any(|(of, word)| *of == id && is_first(word))
     }
 
-    pub fn allows_all(&self) -> bool {
+    pub(super) fn allows_all(&self) -> bool {
         self.base == Sign::Allow && self.exceptions.iter().all(|bits| *bits == 0)
     }
 
     /// Applies a rule. `name` is in lower case: `@category`, `command`, `command|subcommand` or `command|argument`.
-    pub fn apply(&mut self, sign: Sign, name: &[u8], commands: &Commands) -> Result<(), RuleError> {
+    pub(super) fn apply(&mut self, sign: Sign, name: &[u8], commands: &Commands) -> Result<(), RuleError> {
         if let Some(category) = name.strip_prefix(b"@") {
             commands.in_category(Acl::by_name(category).ok_or(UNKNOWN)?).for_each(|id| self.set(id, sign));
         } else if let Some(id) = commands.find_original(name) {
@@ -91,11 +91,11 @@ impl CommandSet {
         self.first_arguments.retain(|(of, _)| *of != id);
     }
 
-    pub fn rule_count(&self) -> usize {
+    pub(super) fn rule_count(&self) -> usize {
         self.rules.len()
     }
 
-    pub fn describe(&self) -> Vec<u8> {
+    pub(super) fn describe(&self) -> Vec<u8> {
         let rule = |sign: Sign, name: &[u8]| [if sign == Sign::Allow { b"+" } else { b"-" }, name].concat();
         let mut words = vec![rule(self.base, b"@all")];
         words.extend(self.rules.iter().map(|(sign, name)| rule(*sign, name)));

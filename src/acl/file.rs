@@ -12,10 +12,10 @@ use crate::config::{self, Config, LineOrigin, UserLine, text};
 use crate::types::quote::quote_if_needed;
 
 /// All users of a node by name, including the default user.
-pub type DeclaredUsers = BTreeMap<String, User>;
+pub(crate) type DeclaredUsers = BTreeMap<String, User>;
 
 /// Loads the users that the configuration declares, either directly or through `aclfile`.
-pub fn load(compiler: Compiler<'_>) -> Result<DeclaredUsers, String> {
+pub(crate) fn load(compiler: Compiler<'_>) -> Result<DeclaredUsers, String> {
     let Config { aclfile, users, .. } = compiler.config;
     match (aclfile.is_empty(), users.is_empty()) {
         (true, _) => compile(users, compiler),
@@ -88,7 +88,7 @@ fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<DeclaredUsers, 
 }
 
 /// Replaces the ACL file with the given users.
-pub fn save(users: &Users, path: &Path) -> io::Result<()> {
+pub(crate) fn save(users: &Users, path: &Path) -> io::Result<()> {
     let text: Vec<u8> = users.iter().flat_map(|user| user.describe().into_iter().chain([b'\n'])).collect();
     if text.len() as u64 > MAX_FILE_BYTES {
         return Err(io::ErrorKind::FileTooLarge.into());
@@ -98,7 +98,7 @@ pub fn save(users: &Users, path: &Path) -> io::Result<()> {
 
 /// Returns the `user` directives for CONFIG REWRITE. A default user implied by `requirepass` is omitted, because its
 /// directive would override a later edit of `requirepass`.
-pub fn directives(users: &Users, config: &Config) -> Vec<String> {
+pub(crate) fn directives(users: &Users, config: &Config) -> Vec<String> {
     if !config.aclfile.is_empty() {
         return Vec::new();
     }

@@ -11,7 +11,7 @@ use crate::resp::Writer;
 
 /// The context in which the denied command ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Context {
+pub(crate) enum Context {
     TopLevel,
     Multi,
     Script,
@@ -34,14 +34,14 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub struct Log {
+pub(crate) struct Log {
     /// The entries, newest first.
     entries: VecDeque<Entry>,
     next_id: u64,
 }
 
 impl Log {
-    pub fn record(&mut self, denial: Denial, context: Context, client: String, now_us: u64, max_len: usize) {
+    pub(crate) fn record(&mut self, denial: Denial, context: Context, client: String, now_us: u64, max_len: usize) {
         let (created_us, updated_us) = (now_us, now_us);
         self.add(Entry { id: 0, denial, context, count: 1, client, created_us, updated_us, max_len, source: None });
     }
@@ -69,7 +69,7 @@ impl Log {
     }
 
     /// Merges the entries of other logs in time order. Entries that those logs have dropped leave a gap in the IDs.
-    pub fn absorb(&mut self, logs: Vec<Log>) {
+    pub(crate) fn absorb(&mut self, logs: Vec<Log>) {
         self.next_id += logs.iter().map(|log| log.next_id - log.entries.len() as u64).sum::<u64>();
         let mut entries = Vec::new();
         for (index, log) in logs.into_iter().enumerate() {
@@ -80,12 +80,12 @@ impl Log {
         self.entries.iter_mut().for_each(|entry| entry.source = None);
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
     }
 
     /// Writes the reply to ACL LOG.
-    pub fn write(&self, out: &mut Writer<'_>, count: usize, now_us: u64) {
+    pub(crate) fn write(&self, out: &mut Writer<'_>, count: usize, now_us: u64) {
         out.array(self.entries.len().min(count));
         self.entries.iter().take(count).for_each(|entry| entry.write(out, now_us));
     }

@@ -15,9 +15,9 @@
 
 mod check;
 mod command_set;
-pub mod file;
+pub(crate) mod file;
 pub mod limits;
-pub mod log;
+pub(crate) mod log;
 mod rules;
 mod selector;
 mod user;

@@ -37,19 +37,19 @@ pub(super) struct Selector {
 }
 
 impl Selector {
-    pub fn unrestricted() -> Selector {
+    pub(super) fn unrestricted() -> Selector {
         Selector { commands: CommandSet::all(Sign::Allow), all_keys: true, all_channels: true, ..Selector::default() }
     }
 
-    pub fn is_unrestricted(&self) -> bool {
+    pub(super) fn is_unrestricted(&self) -> bool {
         self.all_keys && self.all_channels && self.databases.is_none() && self.commands.allows_all()
     }
 
-    pub fn allows_key(&self, key: &[u8], wanted: u8) -> bool {
+    pub(super) fn allows_key(&self, key: &[u8], wanted: u8) -> bool {
         self.all_keys || self.globs_for(wanted).any(|glob| glob::matches(glob, key, Case::Sensitive))
     }
 
-    pub fn allows_every_key(&self, wanted: u8) -> bool {
+    pub(super) fn allows_every_key(&self, wanted: u8) -> bool {
         self.all_keys || self.globs_for(wanted).any(|glob| glob == b"*")
     }
 
@@ -57,18 +57,18 @@ impl Selector {
         self.keys.iter().filter(move |pattern| pattern.permissions & wanted == wanted).map(|pattern| &pattern.glob[..])
     }
 
-    pub fn allows_channel(&self, channel: &[u8]) -> bool {
+    pub(super) fn allows_channel(&self, channel: &[u8]) -> bool {
         self.all_channels || self.channels.iter().any(|glob| glob::matches(glob, channel, Case::Sensitive))
     }
 
     /// Returns whether PSUBSCRIBE may use `pattern`. It must equal one of the selector's patterns exactly.
-    pub fn allows_channel_pattern(&self, pattern: &[u8]) -> bool {
+    pub(super) fn allows_channel_pattern(&self, pattern: &[u8]) -> bool {
         self.all_channels || self.channels.iter().any(|glob| glob == pattern)
     }
 
     // Rules
 
-    pub fn apply(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
+    pub(super) fn apply(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
         match &rule.to_ascii_lowercase()[..] {
             b"allkeys" | b"~*" => (self.all_keys, self.keys) = (true, Vec::new()),
             b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
@@ -125,13 +125,13 @@ impl Selector {
         Ok(())
     }
 
-    pub fn rule_count(&self) -> usize {
+    pub(super) fn rule_count(&self) -> usize {
         1 + self.keys.len() + self.channels.len() + self.commands.rule_count()
     }
 
     // Descriptions. Databases are listed only if they are restricted, so that Redis can parse all other descriptions.
 
-    pub fn describe(&self) -> Vec<u8> {
+    pub(super) fn describe(&self) -> Vec<u8> {
         let reset = if self.all_channels { Vec::new() } else { b"resetchannels".to_vec() };
         let databases = match self.describe_databases() {
             Some(text) if text.is_empty() => b"resetdbs".to_vec(),
@@ -144,12 +144,12 @@ impl Selector {
     }
 
     /// Returns the number of fields that [`Selector::write_fields`] writes.
-    pub fn field_count(&self) -> usize {
+    pub(super) fn field_count(&self) -> usize {
         3 + usize::from(self.databases.is_some())
     }
 
     /// Writes this selector's part of the ACL GETUSER reply.
-    pub fn write_fields(&self, out: &mut Writer<'_>) {
+    pub(super) fn write_fields(&self, out: &mut Writer<'_>) {
         let fields = [
             ("commands", self.commands.describe()),
             ("keys", self.describe_keys()),

@@ -184,7 +184,7 @@ impl User {
 pub(super) struct PasswordHash([u8; 32]);
 
 impl PasswordHash {
-    pub fn of(password: &[u8]) -> PasswordHash {
+    pub(super) fn of(password: &[u8]) -> PasswordHash {
         let mut hash = [0; SHA256_OUTPUT_LEN];
         hash.copy_from_slice(digest(&SHA256, password).as_ref());
         PasswordHash(hash)

@@ -23,18 +23,18 @@ impl<S: Read + Write + Send> Stream for S {}
 
 /// A blocking connection to a node. It is unusable after an I/O error. A reply that exceeds the limits of [`reply`] is
 /// returned as an error reply.
-pub struct Client {
+pub(crate) struct Client {
     stream: Box<dyn Stream>,
     input: Vec<u8>,
 }
 
 impl Client {
-    pub fn from_stream(stream: impl Read + Write + Send + 'static) -> Client {
+    pub(crate) fn from_stream(stream: impl Read + Write + Send + 'static) -> Client {
         Client { stream: Box::new(stream), input: Vec::new() }
     }
 
     /// Authenticates with AUTH. Fails with `PermissionDenied` if the node rejects the credentials.
-    pub fn log_in(&mut self, user: &[u8], password: &[u8]) -> io::Result<()> {
+    pub(crate) fn log_in(&mut self, user: &[u8], password: &[u8]) -> io::Result<()> {
         match self.request(&[b"AUTH", user, password])? {
             Reply::Error(text) => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
             _ => Ok(()),
@@ -42,7 +42,7 @@ impl Client {
     }
 
     /// Sends a command and returns its reply. An error reply is returned as `Ok`.
-    pub fn request(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
+    pub(crate) fn request(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         let mut request = Vec::new();
         write_command(&mut request, words.len(), words.iter().map(AsRef::as_ref));
         self.stream.write_all(&request)?;
@@ -99,33 +99,28 @@ impl Client {
         }
         Ok(())
     }
-
-    /// Runs INFO for one section. An error reply is returned as `Err`.
-    pub fn info(&mut self, section: &str) -> io::Result<Info> {
-        Info::of(self.request(&["INFO", section])?)
-    }
 }
 
 /// Returns the elements of an array reply, or an empty slice for any other type.
-pub fn items(reply: &Reply) -> &[Reply] {
+pub(crate) fn items(reply: &Reply) -> &[Reply] {
     if let Reply::Array(items) = reply { items } else { &[] }
 }
 
-pub fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
+pub(crate) fn pairs(map: &Reply) -> impl Iterator<Item = (&Reply, &Reply)> {
     items(map).chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
 }
 
 /// Returns the value of `name` in a map reply, or null if it is missing.
-pub fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
+pub(crate) fn entry<'a>(map: &'a Reply, name: &str) -> &'a Reply {
     pairs(map).find(|(key, _)| key.text() == Some(name)).map_or(&Reply::Null, |(_, value)| value)
 }
 
 /// The `name:value` lines of INFO or CLUSTER INFO.
 #[derive(Default)]
-pub struct Info(String);
+pub(crate) struct Info(String);
 
 impl Info {
-    pub fn of(reply: Reply) -> io::Result<Info> {
+    pub(crate) fn of(reply: Reply) -> io::Result<Info> {
         match reply {
             Reply::Bulk(text) => Ok(Info(String::from_utf8_lossy(&text).into_owned())),
             Reply::Error(text) => Err(io::Error::other(text)),
@@ -133,11 +128,11 @@ impl Info {
         }
     }
 
-    pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(|line| line.split_once(':'))
     }
 
-    pub fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
     }
 }
@@ -145,7 +140,7 @@ impl Info {
 /// A node's address and credentials, with the same option names as redis-cli. The password is never passed on the
 /// command line.
 #[derive(Clone)]
-pub struct Options {
+pub(crate) struct Options {
     pub host: String,
     pub port: u16,
     pub socket: Option<String>,
@@ -157,7 +152,7 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn add_to(command: Command) -> Command {
+    pub(crate) fn add_to(command: Command) -> Command {
         let long = |name: &'static str, value: &'static str, help: &'static str| {
             Arg::new(name).long(name).value_name(value).help(help)
         };
@@ -179,7 +174,7 @@ impl Options {
     }
 
     /// Builds the options from parsed arguments and reads the files that they name.
-    pub fn of(matches: &ArgMatches) -> io::Result<Options> {
+    pub(crate) fn of(matches: &ArgMatches) -> io::Result<Options> {
         let text = |name| matches.get_one::<String>(name);
         let password = match text("pass-file") {
             Some(path) => {
@@ -207,12 +202,12 @@ impl Options {
         })
     }
 
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.socket.clone().unwrap_or_else(|| format!("{}:{}", self.host, self.port))
     }
 
     /// Connects and logs in. `PermissionDenied` always means that the node rejected the login; it is never an OS error.
-    pub fn connect(&self) -> io::Result<Client> {
+    pub(crate) fn connect(&self) -> io::Result<Client> {
         let mut client = self.connect_anonymously()?;
         if self.password.is_some() || self.user != "default" {
             client.log_in(self.user.as_bytes(), self.password.as_deref().unwrap_or_default())?;
@@ -221,7 +216,7 @@ impl Options {
     }
 
     /// Connects without logging in.
-    pub fn connect_anonymously(&self) -> io::Result<Client> {
+    pub(crate) fn connect_anonymously(&self) -> io::Result<Client> {
         self.open().map_err(|error| with_context(&self.address(), error))
     }
 
@@ -242,7 +237,7 @@ impl Options {
     }
 }
 
-pub fn with_timeout<S: AsFd>(stream: S, timeout: Duration) -> io::Result<S> {
+pub(crate) fn with_timeout<S: AsFd>(stream: S, timeout: Duration) -> io::Result<S> {
     SockRef::from(&stream).set_read_timeout(Some(timeout))?;
     SockRef::from(&stream).set_write_timeout(Some(timeout))?;
     Ok(stream)

@@ -11,7 +11,7 @@ const LEVELS: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
 primary: it is ready and is not a replica.";
 
-pub fn command() -> Command {
+pub(super) fn command() -> Command {
     Command::new("healthcheck")
         .bin_name("basalt --healthcheck")
         .about(
@@ -20,7 +20,7 @@ pub fn command() -> Command {
         .arg(Arg::new("level").value_parser(["alive", "ready", "primary"]).default_value("ready").help(LEVELS))
 }
 
-pub fn run(matches: &ArgMatches) -> io::Result<()> {
+pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let level = matches.get_one::<String>("level").map_or("ready", String::as_str);
     let options = Options::of(matches)?;
     if level == "alive" {

@@ -3,20 +3,20 @@
 //! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
 //! the tools except answering commands.
 
-pub mod client;
+pub(crate) mod client;
 mod console;
 mod healthcheck;
-pub mod http;
+pub(crate) mod http;
 mod metrics;
 mod sample;
-pub mod sentinel_tools;
+pub(crate) mod sentinel_tools;
 mod top;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs the tool named by the first argument. Returns `None` if that argument is not a tool.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
+pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let args: Vec<OsString> = args.into_iter().skip(1).collect();
     let (command, run): (clap::Command, fn(&clap::ArgMatches) -> std::io::Result<()>) = match args.first()?.to_str()? {
         "--join" => (sentinel_tools::join_command(), sentinel_tools::join),

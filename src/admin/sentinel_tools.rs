@@ -22,14 +22,14 @@ const NODE_PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
 const RETRY_PERIOD: Duration = Duration::from_millis(200);
 
-pub fn join_command() -> Command {
+pub(crate) fn join_command() -> Command {
     let arguments = Arg::new("arguments").last(true).num_args(0..).value_parser(value_parser!(OsString));
     command("join")
         .about("Starts a node in the role that the Sentinels assign to it.")
         .arg(arguments.help("The node's command line, without replicaof"))
 }
 
-pub fn hand_over_command() -> Command {
+pub(crate) fn hand_over_command() -> Command {
     command("hand-over")
         .about("If the node is the primary, asks the Sentinels for a failover and waits until it completes.")
 }
@@ -55,7 +55,7 @@ fn command(name: &'static str) -> Command {
 }
 
 /// Replaces this process with the node.
-pub fn join(matches: &ArgMatches) -> io::Result<()> {
+pub(crate) fn join(matches: &ArgMatches) -> io::Result<()> {
     // PID 1 in a container receives only the signals for which it has a handler.
     sys::exit_on_signal(libc::SIGTERM);
     let group = Group::of(matches)?;
@@ -74,7 +74,7 @@ pub fn join(matches: &ArgMatches) -> io::Result<()> {
     Err(node.exec())
 }
 
-pub fn hand_over(matches: &ArgMatches) -> io::Result<()> {
+pub(crate) fn hand_over(matches: &ArgMatches) -> io::Result<()> {
     let group = Group::of(matches)?;
     let primary = group.retry(|mut view| {
         if !view.is_failing_over {

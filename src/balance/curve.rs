@@ -36,7 +36,7 @@ const COST_BLUR: f64 = 0.03;
 const SHARED_WAIT: f64 = 0.1;
 const SHARED_WEIGHT: f64 = 1e-4;
 
-pub struct Curves {
+pub(super) struct Curves {
     /// The candidate shard counts in ascending order. Neighbours differ by 1, or by at most 12.5% for large counts.
     counts: Vec<usize>,
     /// For each curve and each candidate count: how much worse it is than the curve's best count, as a fraction of the
@@ -54,7 +54,7 @@ impl Curves {
     /// Computes the curves up to `max_shards`, with demand multiplied by `surge`. `loads` are measurements of the same
     /// traffic at different shard counts, and the last is for the current count. `hot` is the hottest slot's share of
     /// the command time.
-    pub fn new(loads: &[Load], hot: f64, max_shards: usize, surge: f64) -> Curves {
+    pub(super) fn new(loads: &[Load], hot: f64, max_shards: usize, surge: f64) -> Curves {
         let (loads, scales) = Load::normalize_speed(loads);
         let model = Model::fit(&loads, hot);
         let measure = |(&load, scale): (&Load, f64)| Measured { load, scale, supply: model.supply(load.active) };
@@ -85,14 +85,14 @@ impl Curves {
     }
 
     /// Returns the count that is most likely to be within `tolerance` of the best.
-    pub fn best(&self, tolerance: f64) -> usize {
+    pub(super) fn best(&self, tolerance: f64) -> usize {
         let chances = self.counts.iter().map(|&shards| (shards, self.probability(shards, tolerance)));
         chances.max_by(|a, b| a.1.total_cmp(&b.1)).map_or(1, |(shards, _)| shards)
     }
 
     /// Returns the probability that the given count is within `tolerance` of the best, in both throughput and CPU time
     /// per request.
-    pub fn probability(&self, shards: usize, tolerance: f64) -> f64 {
+    pub(super) fn probability(&self, shards: usize, tolerance: f64) -> f64 {
         let Ok(at) = self.counts.binary_search(&shards) else { return 0.0 };
         let within = |shortfall: f64, blur: f64| {
             let margin = (tolerance - shortfall) / blur;

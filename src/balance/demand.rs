@@ -9,7 +9,7 @@ use super::load::Load;
 use super::model::{Point, Supply};
 
 /// The number of equally likely demands that are inferred.
-pub const DRAWS: usize = 9;
+pub(super) const DRAWS: usize = 9;
 /// The number of values of [`Demand::ceiling`] that are tried for each [`Kind`]. Each is the highest measured
 /// throughput times `LOWEST_CEILING + step`, where `step` grows geometrically from `FIRST_STEP`.
 const CEILINGS: usize = 40;
@@ -37,14 +37,14 @@ const QUEUED_ERROR: f64 = 0.15;
 const DEGREES_OF_FREEDOM: f64 = 3.0;
 
 #[derive(Clone, Copy)]
-pub struct Demand {
+pub(super) struct Demand {
     pub kind: Kind,
     /// The rounds per second that the clients would send if the node replied instantly.
     pub ceiling: f64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     /// Closed loop: each client has a fixed think time after its replies.
     Closed,
     /// Open loop: rounds arrive at random with a fixed mean rate, as long as a connection is free.
@@ -54,7 +54,7 @@ pub enum Kind {
 }
 
 /// A measurement, with the model's prediction for its shard count.
-pub struct Measured {
+pub(super) struct Measured {
     pub load: Load,
     /// The factor by which [`Load::normalize_speed`] multiplied the rates in `load`.
     pub scale: f64,
@@ -63,7 +63,7 @@ pub struct Measured {
 
 impl Demand {
     /// Returns equally likely demands, given the measurements.
-    pub fn infer(measured: &[Measured], clients: f64) -> [Demand; DRAWS] {
+    pub(super) fn infer(measured: &[Measured], clients: f64) -> [Demand; DRAWS] {
         let served = measured.iter().map(|each| each.load.total.rounds()).fold(0.0, f64::max);
         let growth = ((clients / MIN_THINK_TIME / served).max(1.2) / FIRST_STEP).powf(1.0 / (CEILINGS - 1) as f64);
         let (mut sums, mut sum) = (Vec::with_capacity(3 * CEILINGS), 0.0);
@@ -84,7 +84,7 @@ impl Demand {
 
     /// Returns the operating point at which the node completes rounds as fast as these clients send them. It is
     /// interpolated between two points of `supply`.
-    pub fn equilibrium(self, supply: &Supply) -> Point {
+    pub(super) fn equilibrium(self, supply: &Supply) -> Point {
         let clients = supply[supply.len() - 1].present;
         let think_time = match self.kind {
             Kind::Closed => clients / self.ceiling,
@@ -131,7 +131,7 @@ impl Demand {
 
 impl Measured {
     /// Returns the operating point that the model predicts for this measurement.
-    pub fn expected(&self, demand: Demand) -> Point {
+    pub(super) fn expected(&self, demand: Demand) -> Point {
         // `scale` adjusted this measurement for machine speed. An open-loop rate does not depend on that speed, so it
         // needs the same adjustment. Closed-loop clients are assumed to slow down with the machine.
         let scale = if demand.kind == Kind::Open { self.scale } else { 1.0 };

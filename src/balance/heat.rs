@@ -28,7 +28,7 @@ const MIN_RELIEF_FACTOR: f64 = 1.3;
 /// being isolated.
 const MORE_ISOLATED: f64 = 4.0;
 /// The minimum shard count for isolating a hot slot: one shard for that slot, and one for all others.
-pub const MIN_SHARDS_TO_ISOLATE: usize = 2;
+pub(super) const MIN_SHARDS_TO_ISOLATE: usize = 2;
 /// Commands that take at least this long delay others, because time slices never interrupt a command. Every such
 /// command is sampled.
 const SLOW_MICROS: u32 = 200;
@@ -38,7 +38,7 @@ const DISTURBING_TIME_SHARE: f64 = 0.2;
 const DISTURBING_MS: u64 = 10_000;
 
 #[derive(Default)]
-pub struct Heat {
+pub(super) struct Heat {
     batch: Vec<(u16, u32)>,
     batch_ms: u64,
     batch_micros: u64,
@@ -59,7 +59,7 @@ pub struct Heat {
 }
 
 impl Heat {
-    pub fn add(&mut self, sample: &Sample) {
+    pub(super) fn add(&mut self, sample: &Sample) {
         // Downsample by command time, so that no slow command is lost among many quick ones.
         let all_micros: u64 = sample.heat.iter().map(|(_, micros)| u64::from(*micros)).sum();
         let period = 1 + all_micros / (2 * BATCH_PER_SHARD * sample.active).min(BATCH_LIMIT / 4) as u64;
@@ -90,13 +90,13 @@ impl Heat {
 
     /// Returns the hot slot whose slow commands delay commands on other slots, if any. Isolating it improves latency
     /// but not throughput, so the throughput model alone would not add a shard for it.
-    pub fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
+    pub(super) fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
         self.disturbing.filter(|(_, until_ms)| now_ms < *until_ms).map(|(slot, _)| slot)
     }
 
     /// Returns the hottest slot's share of the command time, or 0 unless it stands out from the noise and is still in
     /// use.
-    pub fn hottest_share(&self, sample: &Sample) -> f64 {
+    pub(super) fn hottest_share(&self, sample: &Sample) -> f64 {
         let hot = self.newer.hot_slots(BATCH_PER_SHARD / 2);
         let hottest = hot.first().filter(|hottest| sample.heat.iter().any(|(slot, _)| slot == *hottest));
         hottest.map_or(0.0, |&slot| (self.newer.share(&(slot..slot + 1)) / (1.0 - EVEN_SHARE)).min(1.0))
@@ -104,13 +104,13 @@ impl Heat {
 
     /// Returns the slot map for a new number of active shards. Slots are divided evenly unless the heat justifies other
     /// borders.
-    pub fn map(&self, active: usize, shards: usize) -> SlotMap {
+    pub(super) fn map(&self, active: usize, shards: usize) -> SlotMap {
         let even = Profile::default().plan(active, shards, &self.large);
         self.improve(&even, active).unwrap_or(even)
     }
 
     /// Returns a decision to move the borders between the active shards, if that is an improvement.
-    pub fn rebalance(&mut self, sample: &Sample, current: &SlotMap) -> Option<Decision> {
+    pub(super) fn rebalance(&mut self, sample: &Sample, current: &SlotMap) -> Option<Decision> {
         let (active, rested_ms) = (sample.active, sample.now_ms.saturating_sub(self.moved_ms));
         if !std::mem::take(&mut self.is_fresh) || rested_ms < self.cooldown_ms {
             return None;

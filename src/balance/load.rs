@@ -12,7 +12,7 @@ const STEP_SAMPLES: u32 = 3;
 /// A load has receded when its throughput is below this fraction of its earlier value.
 const RECEDED: f64 = 0.75;
 /// The age at which a load counts as settled.
-pub const SETTLED_MS: u64 = 1_000;
+pub(super) const SETTLED_MS: u64 = 1_000;
 /// When the time per command differs between measurements, their ratio to the power `SPEED_SHARE` is attributed to
 /// machine speed, up to a factor of `SPEED_RANGE`. The exponent is below 1 because contention between shards also slows
 /// commands.
@@ -31,7 +31,7 @@ const IDLE: f64 = 0.1;
 
 /// The per-second load of one shard, or the sum over several shards.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LoadMetrics {
+pub(crate) struct LoadMetrics {
     /// Seconds spent running on a CPU. `waited` is the seconds spent runnable but waiting for a CPU (the run-queue
     /// wait).
     pub busy: f64,
@@ -56,7 +56,7 @@ pub struct LoadMetrics {
 }
 
 impl LoadMetrics {
-    pub fn add(&mut self, other: &LoadMetrics, weight: f64) {
+    pub(crate) fn add(&mut self, other: &LoadMetrics, weight: f64) {
         self.busy += weight * other.busy;
         self.waited += weight * other.waited;
         self.commands += weight * other.commands;
@@ -71,7 +71,7 @@ impl LoadMetrics {
     }
 
     /// Returns the number of *rounds* per second. A round is one pipeline of requests from one client.
-    pub fn rounds(&self) -> f64 {
+    pub(crate) fn rounds(&self) -> f64 {
         self.reads.max(self.commands / DEEPEST_PIPELINE).max(1.0)
     }
 
@@ -83,7 +83,7 @@ impl LoadMetrics {
 
 /// The measurements of one sampling interval of about 100 ms, during which no slot has moved.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub now_ms: u64,
     pub elapsed_ms: u64,
     pub active: usize,
@@ -100,7 +100,7 @@ pub struct Sample {
 
 /// The traffic measured at one shard count, as a moving average of samples.
 #[derive(Clone, Copy, Default)]
-pub struct Load {
+pub(super) struct Load {
     pub active: usize,
     pub total: LoadMetrics,
     pub processors: Option<f64>,
@@ -114,7 +114,7 @@ pub struct Load {
 impl Load {
     /// Returns whether two loads have the same *shape*: a similar connection count, pipeline depth and cost per
     /// command. These depend little on the shard count, so they identify the same traffic before and after a change.
-    pub fn has_shape_of(&self, other: &Load) -> bool {
+    pub(super) fn has_shape_of(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
         // Add 4 so that a few extra connections, such as a monitor or an operator, make no difference.
         is_near(a.clients + 4.0, b.clients + 4.0)
@@ -128,13 +128,13 @@ impl Load {
     }
 
     /// Returns whether this load has the same shape as `other` and more than [`RECEDED`] of its throughput.
-    pub fn covers(&self, other: &Load) -> bool {
+    pub(super) fn covers(&self, other: &Load) -> bool {
         self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
     }
 
     /// Normalises measurements of one load to a common machine speed, which is estimated from the time per command.
     /// Also returns the factor applied to the rates of each measurement.
-    pub fn normalize_speed(loads: &[Load]) -> (Vec<Load>, Vec<f64>) {
+    pub(super) fn normalize_speed(loads: &[Load]) -> (Vec<Load>, Vec<f64>) {
         let mean = |metric: fn(&LoadMetrics) -> f64| {
             loads.iter().map(|load| metric(&load.total).ln()).sum::<f64>() / loads.len() as f64
         };
@@ -155,32 +155,32 @@ impl Load {
     }
 
     /// Returns whether the machine has become slower since `other` and throughput has not risen.
-    pub fn is_slowed_from(&self, other: &Load) -> bool {
+    pub(super) fn is_slowed_from(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
         DRIFT.contains(&(a.command_time() / b.command_time())) && a.commands < DRIFT.start * b.commands
     }
 
     /// Returns whether clearly more clients are queueing than under `other`, or the shards have clearly less idle time.
-    pub fn is_more_crowded_than(&self, other: &Load) -> bool {
+    pub(super) fn is_more_crowded_than(&self, other: &Load) -> bool {
         self.total.queued + 1.0 > SIGNIFICANT_RATIO * (other.total.queued + 1.0)
             || other.idle_share() + SATURATED > SIGNIFICANT_RATIO * (self.idle_share() + SATURATED)
     }
 
-    pub fn is_saturated(&self) -> bool {
+    pub(super) fn is_saturated(&self) -> bool {
         self.idle_share() < SATURATED && self.total.parks < SATURATED * self.total.rounds()
     }
 
     /// Returns the fraction of time in which the shards are idle.
-    pub fn idle_share(&self) -> f64 {
+    pub(super) fn idle_share(&self) -> f64 {
         (1.0 - (self.total.busy + self.total.waited) / self.active as f64).max(0.0)
     }
 
     /// Returns the number of CPUs that no other thread wants.
-    pub fn free_processors(&self) -> f64 {
+    pub(super) fn free_processors(&self) -> f64 {
         self.processors.unwrap_or(self.active as f64) - self.total.waited
     }
 
-    pub fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         self.age_ms > SETTLED_MS
     }
 
@@ -209,7 +209,7 @@ impl fmt::Display for Load {
 
 /// Averages the samples since the last slot move, and restarts the average when the traffic changes abruptly.
 #[derive(Default)]
-pub struct Window {
+pub(super) struct Window {
     steady: Load,
     /// The number of consecutive recent samples that differ from `reference`, the average from before those samples.
     outliers: u32,
@@ -220,12 +220,12 @@ pub struct Window {
 }
 
 impl Window {
-    pub fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         self.steady.is_settled() && self.outliers == 0
     }
 
     /// Adds a sample. Returns the load, unless it has too few samples or may be changing.
-    pub fn add(&mut self, sample: &Sample) -> Option<Load> {
+    pub(super) fn add(&mut self, sample: &Sample) -> Option<Load> {
         let mut new = Load::default();
         new.add(sample);
         let old = &self.reference;

@@ -26,11 +26,11 @@ use std::ops::RangeInclusive;
 use crate::slots::SlotMap;
 use heat::{Heat, MIN_SHARDS_TO_ISOLATE};
 use load::{Load, SETTLED_MS, Window};
-pub use load::{LoadMetrics, Sample};
+pub(crate) use load::{LoadMetrics, Sample};
 use shard_count::CountChooser;
 
 /// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
-pub const WARM: f64 = 0.5;
+pub(crate) const WARM: f64 = 0.5;
 /// If released shards are needed again within `REGRET_MS`, they were released too early. Each such case at least
 /// doubles the time that a lull must last before the next release, up to `LONGEST_HOLD_MS`.
 const REGRET_MS: u64 = 60_000;
@@ -47,7 +47,7 @@ const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
 
 /// A slot move to carry out. Report its outcome with [`Balancer::moved`] or [`Balancer::refused`].
 #[derive(Clone, Debug)]
-pub struct Decision {
+pub(crate) struct Decision {
     pub active: usize,
     pub slots: SlotMap,
     /// Why the change is made, as a short phrase for the log and INFO.
@@ -55,7 +55,7 @@ pub struct Decision {
 }
 
 #[derive(Default)]
-pub struct Balancer {
+pub(crate) struct Balancer {
     window: Window,
     heat: Heat,
     count: CountChooser,
@@ -76,7 +76,12 @@ pub struct Balancer {
 
 impl Balancer {
     /// Records a sample and returns the change to make, if any.
-    pub fn decide(&mut self, sample: &Sample, current: &SlotMap, allowed: RangeInclusive<usize>) -> Option<Decision> {
+    pub(crate) fn decide(
+        &mut self,
+        sample: &Sample,
+        current: &SlotMap,
+        allowed: RangeInclusive<usize>,
+    ) -> Option<Decision> {
         let (active, now_ms) = (sample.active, sample.now_ms);
         if active == 0 || sample.elapsed_ms == 0 || now_ms < self.paused_until_ms {
             return None;
@@ -112,32 +117,32 @@ impl Balancer {
     }
 
     /// Returns the slots that are expensive to move, with their shards, as passed to [`Balancer::set_large_slots`].
-    pub fn large_slots(&self) -> &[(u16, usize)] {
+    pub(crate) fn large_slots(&self) -> &[(u16, usize)] {
         &self.heat.large
     }
 
-    pub fn set_large_slots(&mut self, large: Vec<(u16, usize)>) {
+    pub(crate) fn set_large_slots(&mut self, large: Vec<(u16, usize)>) {
         self.heat.large = large;
     }
 
     /// Returns the best map for `active` shards, given the known hot and large slots.
-    pub fn plan(&self, active: usize, shards: usize) -> SlotMap {
+    pub(crate) fn plan(&self, active: usize, shards: usize) -> SlotMap {
         self.heat.map(active, shards)
     }
 
     /// Returns the hot slot whose commands would delay any other client of its shard.
-    pub fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
+    pub(crate) fn disturbing_slot(&self, now_ms: u64) -> Option<u16> {
         self.heat.disturbing_slot(now_ms)
     }
 
     /// Returns whether the load has been stable for a while.
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.window.is_settled()
     }
 
     /// Reports that the move of the last decision has ended. After a failure, a later decision repairs the resulting
     /// map.
-    pub fn moved(&mut self, now_ms: u64, succeeded: bool) {
+    pub(crate) fn moved(&mut self, now_ms: u64, succeeded: bool) {
         self.window = Window::default();
         if succeeded {
             self.fallback = None;
@@ -152,7 +157,7 @@ impl Balancer {
 
     /// Reports that the last decision cannot be carried out with this data set. No slot has moved, so no repair is
     /// needed.
-    pub fn refused(&mut self) {
+    pub(crate) fn refused(&mut self) {
         (self.fallback, self.released_ms) = (None, None);
     }
 

@@ -33,7 +33,7 @@ const POINTS: usize = 16;
 
 /// The model of one load on this machine. Times are seconds per round.
 #[derive(Clone, Copy)]
-pub struct Model {
+pub(super) struct Model {
     pub clients: f64,
     pipeline: f64,
     /// Commands per round that need coordination if their keys are on other shards.
@@ -47,10 +47,10 @@ pub struct Model {
 }
 
 /// The predicted performance of one shard count, at increasing numbers of waiting clients from none to all.
-pub type Supply = [Point; POINTS];
+pub(super) type Supply = [Point; POINTS];
 
 #[derive(Clone, Copy)]
-pub struct Point {
+pub(super) struct Point {
     /// The number of clients that are waiting for replies. `queued` counts those whose commands are at another shard.
     pub present: f64,
     pub queued: f64,
@@ -68,7 +68,7 @@ pub struct Point {
 
 impl Model {
     /// Fits one model to all measurements of a load. `loads` must be non-empty and normalised to one machine speed.
-    pub fn fit(loads: &[Load], hot: f64) -> Model {
+    pub(super) fn fit(loads: &[Load], hot: f64) -> Model {
         let mean = |metric: fn(&LoadMetrics) -> f64| {
             loads.iter().map(|load| metric(&load.total) / load.total.rounds()).sum::<f64>() / loads.len() as f64
         };
@@ -84,7 +84,7 @@ impl Model {
     }
 
     /// Returns the operating points for a shard count. They are densest where queueing begins.
-    pub fn supply(&self, shards: usize) -> Supply {
+    pub(super) fn supply(&self, shards: usize) -> Supply {
         let layout = Layout::new(*self, shards as f64);
         let unit = layout.shards_with_clients / 4.0;
         let step = (self.clients / unit).ln_1p() / (POINTS - 1) as f64;

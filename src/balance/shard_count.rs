@@ -74,7 +74,7 @@ enum Cause {
 }
 
 #[derive(Default)]
-pub struct CountChooser {
+pub(super) struct CountChooser {
     /// The current load as measured before each step of the last search.
     history: Vec<Load>,
     /// The load at the end of the search, or `None` during a search.
@@ -103,7 +103,7 @@ pub struct CountChooser {
 
 impl CountChooser {
     /// Returns the shard count to use, and the reason. `hot` is the hottest slot's share of the command time.
-    pub fn choose(&mut self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> (usize, Reason) {
+    pub(super) fn choose(&mut self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> (usize, Reason) {
         self.history.retain(|earlier| earlier.has_shape_of(load));
         if !load.is_settled() && (self.settled.take().is_some() || load.follows_step) {
             self.history.clear();
@@ -156,7 +156,7 @@ impl CountChooser {
     }
 
     /// Records that the shard count on which `load` was measured is about to change.
-    pub fn record_change(&mut self, load: &Load, reason: Reason, now_ms: u64) {
+    pub(super) fn record_change(&mut self, load: &Load, reason: Reason, now_ms: u64) {
         if self.settled.is_some() {
             let is_recheck = reason == Reason::Queueing && self.has_rejected_growth(load);
             self.cause = if is_recheck { Cause::Recheck } else { Cause::Revision };

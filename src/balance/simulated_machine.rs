@@ -13,7 +13,7 @@ use crate::types::rng::Rng;
 const GATHER: (usize, usize, f64) = (16, 4, 25.0);
 
 #[derive(Clone, Copy, Debug)]
-pub struct Machine {
+pub(super) struct Machine {
     pub processors: usize,
     /// CPU time for a read with its write. The next fields are the CPU time for a wake-up, for a batch's round trip to
     /// another shard, and for each command in a batch.
@@ -28,7 +28,7 @@ pub struct Machine {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Workload {
+pub(super) struct Workload {
     pub connections: usize,
     pub pipeline: usize,
     pub command: f64,
@@ -45,45 +45,45 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub fn closed(connections: usize, pipeline: usize) -> Workload {
+    pub(super) fn closed(connections: usize, pipeline: usize) -> Workload {
         let (command, offered) = (0.35, f64::INFINITY);
         Workload { connections, pipeline, command, offered, network: 0.0, local_client: false, neighbours: 0, hot: 0.0 }
     }
 
     /// Returns a cache key for the arguments of [`Machine::serve`].
-    pub fn key(self, shares: &[f64]) -> Vec<u64> {
+    pub(super) fn key(self, shares: &[f64]) -> Vec<u64> {
         let Workload { connections, pipeline, command, offered, network, local_client, neighbours, hot } = self;
         let counts = [connections, pipeline, local_client.into(), neighbours].map(|count| count as u64);
         [command, offered, network, hot].iter().chain(shares).map(|metric| metric.to_bits()).chain(counts).collect()
     }
 
-    pub fn open(offered: f64) -> Workload {
+    pub(super) fn open(offered: f64) -> Workload {
         Workload { offered, ..Workload::closed(1000, 1) }
     }
 }
 
 /// A steady state: the load summed over the shards, and the number of idle CPUs.
 #[derive(Clone, Copy)]
-pub struct State {
+pub(super) struct State {
     pub total: LoadMetrics,
     pub idle: f64,
 }
 
-pub fn uniform(rng: &mut Rng) -> f64 {
+pub(super) fn uniform(rng: &mut Rng) -> f64 {
     (rng.below(1 << 30) as f64 + 0.5) / f64::from(1 << 30)
 }
 
-pub fn log_uniform(rng: &mut Rng, low: f64, high: f64) -> f64 {
+pub(super) fn log_uniform(rng: &mut Rng, low: f64, high: f64) -> f64 {
     low * (high / low).powf(uniform(rng))
 }
 
 impl Machine {
-    pub fn measured(processors: usize) -> Machine {
+    pub(super) fn measured(processors: usize) -> Machine {
         Machine { processors, read_write: 8.0, wake_up: 7.0, batch: 1.0, hop: 0.1, client: 15.0, turn: 500.0 }
     }
 
     /// Returns a machine whose costs are each between half and twice the measured value.
-    pub fn random(processors: usize, rng: &mut Rng) -> Machine {
+    pub(super) fn random(processors: usize, rng: &mut Rng) -> Machine {
         let mut machine = Machine::measured(processors);
         let Machine { read_write, wake_up, batch, hop, client, turn, .. } = &mut machine;
         for cost in [read_write, wake_up, batch, hop, client, turn] {
@@ -94,7 +94,7 @@ impl Machine {
 
     /// Simulates `load` and returns the steady state. `shares` holds the fraction of the commands that each active
     /// shard executes.
-    pub fn serve(self, load: Workload, shares: &[f64]) -> State {
+    pub(super) fn serve(self, load: Workload, shares: &[f64]) -> State {
         let mut run = Run::new(self, load, shares);
         run.advance(3 * load.connections + 300);
         let began = run.now;

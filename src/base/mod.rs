@@ -6,6 +6,6 @@
 pub mod clock;
 pub mod huge_pages;
 pub mod memory;
-pub mod prefetch;
-pub mod random;
-pub mod sys;
+pub(crate) mod prefetch;
+pub(crate) mod random;
+pub(crate) mod sys;

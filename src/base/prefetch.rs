@@ -2,7 +2,7 @@
 
 /// Prefetches the cache line at an address. Never faults, and may do nothing.
 #[inline]
-pub fn line<T>(at: *const T) {
+pub(crate) fn line<T>(at: *const T) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch is only a hint, and is valid for any address.
     unsafe {

@@ -22,7 +22,7 @@ fn checked(result: c_int) -> io::Result<c_int> {
 // The machine
 
 /// Returns the kernel name, release and architecture, as `uname -srm` prints them.
-pub fn operating_system() -> String {
+pub(crate) fn operating_system() -> String {
     // SAFETY: all zeroes is a valid `utsname`, and the call fills this live local.
     let name = unsafe {
         let mut name: libc::utsname = mem::zeroed();
@@ -41,20 +41,20 @@ fn sysconf(name: c_int) -> Option<usize> {
     usize::try_from(unsafe { libc::sysconf(name) }).ok()
 }
 
-pub fn page_bytes() -> usize {
+pub(crate) fn page_bytes() -> usize {
     sysconf(libc::_SC_PAGESIZE).unwrap_or(4096)
 }
 
 /// Returns the machine's physical memory, or 0 if unknown.
-pub fn total_system_bytes() -> u64 {
+pub(crate) fn total_system_bytes() -> u64 {
     sysconf(libc::_SC_PHYS_PAGES).unwrap_or(0) as u64 * page_bytes() as u64
 }
 
 /// Date and time of day: C's `struct tm`.
-pub type CalendarTime = libc::tm;
+pub(crate) type CalendarTime = libc::tm;
 
 /// Converts a Unix time to the machine's time zone. The fields are meaningless if the year does not fit.
-pub fn local_time(unix_seconds: u64) -> CalendarTime {
+pub(crate) fn local_time(unix_seconds: u64) -> CalendarTime {
     let seconds = libc::time_t::try_from(unix_seconds).unwrap_or(libc::time_t::MAX);
     // SAFETY: all zeroes is a valid `tm`. Both pointers are to live locals, and the reentrant function keeps neither.
     unsafe {
@@ -95,7 +95,7 @@ impl CpuTime {
 }
 
 /// Returns the CPU time that the calling thread has used so far.
-pub fn thread_cpu_time() -> io::Result<Duration> {
+pub(crate) fn thread_cpu_time() -> io::Result<Duration> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call fills this live local.
     checked(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) })?;
@@ -103,13 +103,13 @@ pub fn thread_cpu_time() -> io::Result<Duration> {
 }
 
 /// Advises the kernel to use small pages for these addresses.
-pub fn avoid_huge_pages(addresses: Range<usize>) {
+pub(crate) fn avoid_huge_pages(addresses: Range<usize>) {
     advise(addresses, PageAdvice::Small);
 }
 
 /// The page size that the kernel should use for an address range.
 #[derive(Clone, Copy)]
-pub enum PageAdvice {
+pub(crate) enum PageAdvice {
     Small,
     Huge,
     /// Copies the content into huge pages now (Linux 6.1). Otherwise the kernel does so in the background, slowly.
@@ -117,7 +117,7 @@ pub enum PageAdvice {
 }
 
 /// Calls `madvise` on page-aligned addresses. If the kernel cannot follow the advice, the pages stay unchanged.
-pub fn advise(addresses: Range<usize>, advice: PageAdvice) {
+pub(crate) fn advise(addresses: Range<usize>, advice: PageAdvice) {
     /// `libc` defines this constant for glibc only.
     const MADV_COLLAPSE: c_int = 25;
     let advice = match advice {
@@ -130,7 +130,7 @@ pub fn advise(addresses: Range<usize>, advice: PageAdvice) {
 }
 
 /// Returns how many bytes of these page-aligned addresses are resident. `flags` is scratch space.
-pub fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Result<usize> {
+pub(crate) fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Result<usize> {
     flags.resize(addresses.len().div_ceil(page_bytes()), 0);
     // SAFETY: the kernel writes one byte per page, for which `flags` has room, and does not touch the addresses.
     checked(unsafe {
@@ -141,11 +141,11 @@ pub fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Re
 
 /// A guard that disables transparent huge pages for the page faults of this process. Finding and clearing a huge page
 /// can take 10 ms on a virtual machine or with fragmented memory. Only one guard may exist at a time.
-pub struct SmallPagesGuard(());
+pub(crate) struct SmallPagesGuard(());
 
 impl SmallPagesGuard {
     /// Returns `None` if huge pages are already off, or a sandbox forbids the change.
-    pub fn begin() -> Option<SmallPagesGuard> {
+    pub(crate) fn begin() -> Option<SmallPagesGuard> {
         // SAFETY: this option takes no pointer.
         let is_thp_enabled = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) } == 0;
         if is_thp_enabled && disable_huge_pages(true) { Some(SmallPagesGuard(())) } else { None }
@@ -168,7 +168,7 @@ fn disable_huge_pages(is_disabled: bool) -> bool {
 }
 
 /// The process in which [`fork`] has returned.
-pub enum Forked {
+pub(crate) enum Forked {
     Parent,
     Child,
 }
@@ -178,31 +178,31 @@ pub enum Forked {
 /// # Safety
 ///
 /// The child has only the calling thread. No other thread may hold a lock, or be modifying memory, that the child uses.
-pub unsafe fn fork() -> io::Result<Forked> {
+pub(crate) unsafe fn fork() -> io::Result<Forked> {
     // SAFETY: guaranteed by the caller.
     checked(unsafe { libc::fork() }).map(|pid| if pid == 0 { Forked::Child } else { Forked::Parent })
 }
 
 /// Ends the process without running exit handlers.
-pub fn exit_immediately(code: i32) -> ! {
+pub(crate) fn exit_immediately(code: i32) -> ! {
     // SAFETY: _exit has no preconditions.
     unsafe { libc::_exit(code) }
 }
 
 /// Makes this process the leader of a new session. Fails if it leads a process group.
-pub fn new_session() -> io::Result<()> {
+pub(crate) fn new_session() -> io::Result<()> {
     // SAFETY: setsid has no preconditions.
     checked(unsafe { libc::setsid() }).map(drop)
 }
 
 #[cfg(test)]
-pub fn is_session_leader() -> bool {
+pub(crate) fn is_session_leader() -> bool {
     // SAFETY: getsid has no preconditions.
     u32::try_from(unsafe { libc::getsid(0) }) == Ok(std::process::id())
 }
 
 /// Makes standard input, output and error refer to `file`.
-pub fn redirect_standard_streams(file: &File) -> io::Result<()> {
+pub(crate) fn redirect_standard_streams(file: &File) -> io::Result<()> {
     for stream in [libc::STDIN_FILENO, libc::STDOUT_FILENO, libc::STDERR_FILENO] {
         // SAFETY: `file` is open. No Rust value owns the standard streams, so they may be replaced.
         checked(unsafe { libc::dup2(file.as_raw_fd(), stream) })?;
@@ -213,19 +213,19 @@ pub fn redirect_standard_streams(file: &File) -> io::Result<()> {
 // Signals
 
 /// Ignores `signal`. Has no effect on SIGKILL and SIGSTOP.
-pub fn ignore_signal(signal: c_int) {
+pub(crate) fn ignore_signal(signal: c_int) {
     // SAFETY: installs no handler.
     unsafe { libc::signal(signal, libc::SIG_IGN) };
 }
 
 /// Makes the process exit on `signal`, with the signal's number as its exit code. An exec resets this.
-pub fn exit_on_signal(signal: c_int) {
+pub(crate) fn exit_on_signal(signal: c_int) {
     // SAFETY: `_exit` is async-signal-safe and takes one int, as a handler does.
     unsafe { libc::signal(signal, libc::_exit as *const () as libc::sighandler_t) };
 }
 
 /// Makes the child process unblock all signals and restore the default action for `signals`.
-pub fn reset_signals_in_child<'a>(command: &'a mut Command, signals: &'static [libc::c_int]) -> &'a mut Command {
+pub(crate) fn reset_signals_in_child<'a>(command: &'a mut Command, signals: &'static [libc::c_int]) -> &'a mut Command {
     // SAFETY: between fork and exec only async-signal-safe functions are called, on a live local.
     unsafe {
         command.pre_exec(move || {
@@ -243,17 +243,17 @@ pub fn reset_signals_in_child<'a>(command: &'a mut Command, signals: &'static [l
 }
 
 /// Stops this process until it gets SIGCONT.
-pub fn stop_process() {
+pub(crate) fn stop_process() {
     // SAFETY: SIGSTOP runs no handler.
     unsafe { libc::raise(libc::SIGSTOP) };
 }
 
 /// A non-blocking `signalfd`: readable while one of its signals is pending.
-pub struct SignalFd(OwnedFd);
+pub(crate) struct SignalFd(OwnedFd);
 
 impl SignalFd {
     /// Blocks `signals` in this thread and the threads it starts, so that they are delivered only to this descriptor.
-    pub fn new(signals: &[c_int]) -> io::Result<SignalFd> {
+    pub(crate) fn new(signals: &[c_int]) -> io::Result<SignalFd> {
         // SAFETY: the set is a live local, filled before use; the descriptor is checked and then owned.
         unsafe {
             let mut set: libc::sigset_t = mem::zeroed();
@@ -270,12 +270,12 @@ impl SignalFd {
         }
     }
 
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
 
     /// Takes one pending signal.
-    pub fn read(&self) -> Option<c_int> {
+    pub(crate) fn read(&self) -> Option<c_int> {
         // SAFETY: an all-zero record is valid, and at most its size is written to it.
         unsafe {
             let mut info: libc::signalfd_siginfo = mem::zeroed();
@@ -289,7 +289,7 @@ impl SignalFd {
 // The terminal
 
 /// Returns the columns and lines of standard output, if it is a terminal that reports its size.
-pub fn terminal_size() -> Option<(usize, usize)> {
+pub(crate) fn terminal_size() -> Option<(usize, usize)> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: this request fills a `winsize`, here a live local.
     checked(unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &mut size) }).ok()?;
@@ -297,10 +297,10 @@ pub fn terminal_size() -> Option<(usize, usize)> {
 }
 
 /// A guard that puts standard input in raw mode: each key is delivered immediately, without echo or signals.
-pub struct RawTerminal(libc::termios);
+pub(crate) struct RawTerminal(libc::termios);
 
 impl RawTerminal {
-    pub fn new() -> io::Result<RawTerminal> {
+    pub(crate) fn new() -> io::Result<RawTerminal> {
         // SAFETY: an all-zero `termios` is valid, and the calls read or fill live locals.
         unsafe {
             let mut before: libc::termios = mem::zeroed();
@@ -323,7 +323,7 @@ impl Drop for RawTerminal {
 // Text
 
 /// Formats `number` like `%.*g`. The buffer is large enough for a precision of up to 24.
-pub fn format_general(buffer: &mut [u8; 32], number: f64, precision: c_int) -> &[u8] {
+pub(crate) fn format_general(buffer: &mut [u8; 32], number: f64, precision: c_int) -> &[u8] {
     // SAFETY: the arguments match the format, and the size is that of the buffer.
     let len = unsafe { libc::snprintf(buffer.as_mut_ptr().cast(), buffer.len(), c"%.*g".as_ptr(), precision, number) };
     &buffer[..len as usize]
@@ -331,7 +331,7 @@ pub fn format_general(buffer: &mut [u8; 32], number: f64, precision: c_int) -> &
 
 /// Parses the number at the start of `text`, which must be NUL-terminated. Returns the number and its length in bytes,
 /// which is zero if there is no number.
-pub fn strtod(text: &[u8]) -> (f64, usize) {
+pub(crate) fn strtod(text: &[u8]) -> (f64, usize) {
     assert_eq!(text.last(), Some(&0));
     let mut end = ptr::null_mut();
     // SAFETY: the text is NUL-terminated.
@@ -340,7 +340,7 @@ pub fn strtod(text: &[u8]) -> (f64, usize) {
 }
 
 /// Returns the offset of the first `needle` in `text`.
-pub fn memmem(text: &[u8], needle: &[u8]) -> Option<usize> {
+pub(crate) fn memmem(text: &[u8], needle: &[u8]) -> Option<usize> {
     // SAFETY: the pointers and lengths come from live slices.
     let place = unsafe { libc::memmem(text.as_ptr().cast(), text.len(), needle.as_ptr().cast(), needle.len()) };
     (!place.is_null()).then(|| place.addr() - text.as_ptr().addr())
@@ -349,7 +349,7 @@ pub fn memmem(text: &[u8], needle: &[u8]) -> Option<usize> {
 // Descriptors and files
 
 /// Polls without blocking. Returns whether any of `events` is pending for each descriptor; all false if the call fails.
-pub fn poll_now(fds: &[RawFd], events: c_short) -> Vec<bool> {
+pub(crate) fn poll_now(fds: &[RawFd], events: c_short) -> Vec<bool> {
     let mut entries: Vec<libc::pollfd> = fds.iter().map(|&fd| libc::pollfd { fd, events, revents: 0 }).collect();
     // SAFETY: the pointer and length come from a live vector.
     unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, 0) };
@@ -357,7 +357,7 @@ pub fn poll_now(fds: &[RawFd], events: c_short) -> Vec<bool> {
 }
 
 /// Takes an exclusive `flock`; fails with `EWOULDBLOCK` if it is held.
-pub fn try_lock(file: &File) -> io::Result<()> {
+pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     // SAFETY: the descriptor is open.
     checked(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).map(drop)
 }

@@ -21,7 +21,7 @@ use super::{Action, Cluster, LinkId, LossReason, Publication};
 
 /// The delay between connection attempts. After `QUICK_DIALS` attempts `SLOW_REDIAL_MS` applies, because a node that
 /// comes back opens a connection itself.
-pub const REDIAL_MS: u64 = 100;
+pub(super) const REDIAL_MS: u64 = 100;
 const SLOW_REDIAL_MS: u64 = 500;
 const QUICK_DIALS: u32 = 20;
 /// The connect timeout if the node has another host name to try.
@@ -31,10 +31,10 @@ const MIN_LINK_TIMEOUT_MS: u64 = 1000;
 const MIN_PING_INTERVAL_MS: u64 = 10;
 /// Up to this cluster size, nodes are pinged four times per node timeout instead of twice, and a resolved epoch
 /// collision is announced immediately.
-pub const SMALL_CLUSTER_NODES: usize = 100;
+pub(super) const SMALL_CLUSTER_NODES: usize = 100;
 
 #[derive(Default)]
-pub struct Bus {
+pub(super) struct Bus {
     pub links: HashMap<LinkId, Link>,
     unidentified: BTreeSet<LinkId>,
     last_link: u64,
@@ -51,7 +51,7 @@ pub struct Bus {
 }
 
 #[derive(Default)]
-pub struct Link {
+pub(super) struct Link {
     pub node: Option<Key>,
     /// The link's IP addresses. `None` until the link is established.
     pub addresses: Option<LinkAddresses>,
@@ -70,13 +70,13 @@ pub struct Link {
 }
 
 #[derive(Clone, Copy)]
-pub struct LinkAddresses {
+pub(super) struct LinkAddresses {
     pub own_ip: IpAddr,
     pub peer_ip: IpAddr,
 }
 
 #[derive(Default)]
-pub struct Stats {
+pub(super) struct Stats {
     pub sent: Traffic,
     pub received: Traffic,
     pub overflows: u64,
@@ -84,13 +84,13 @@ pub struct Stats {
 
 /// Message and byte counts, indexed by message type.
 #[derive(Default)]
-pub struct Traffic {
+pub(super) struct Traffic {
     pub messages: [u64; kind::NAMES.len()],
     pub bytes: [u64; kind::NAMES.len()],
 }
 
 impl Traffic {
-    pub fn count(&mut self, frame: &[u8]) {
+    pub(super) fn count(&mut self, frame: &[u8]) {
         if let Some(kind) = wire::kind_of(frame).map(usize::from).filter(|kind| *kind < kind::NAMES.len()) {
             self.messages[kind] += 1;
             self.bytes[kind] += frame.len() as u64;
@@ -99,11 +99,11 @@ impl Traffic {
 }
 
 impl Bus {
-    pub fn next_timer_ms(&self) -> u64 {
+    pub(super) fn next_timer_ms(&self) -> u64 {
         self.timers.peek().map_or(u64::MAX, |Reverse((at_ms, _))| *at_ms)
     }
 
-    pub fn established(&self, link: Option<LinkId>) -> Option<(LinkId, &Link)> {
+    pub(super) fn established(&self, link: Option<LinkId>) -> Option<(LinkId, &Link)> {
         link.zip(self.links.get(&link?)).filter(|(_, link)| link.addresses.is_some())
     }
 }

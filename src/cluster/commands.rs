@@ -18,7 +18,7 @@ use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
 
 impl Cluster {
-    pub fn command(&mut self, request: &Request<'_>, now_ms: u64, out: &mut Writer<'_>) -> Outcome {
+    pub(crate) fn command(&mut self, request: &Request<'_>, now_ms: u64, out: &mut Writer<'_>) -> Outcome {
         self.advance_clock(now_ms);
         let Request { args, viewer, .. } = request;
         match (request.name, args.len()) {
@@ -249,7 +249,7 @@ impl Cluster {
 }
 
 /// Returns an error whose text ends with a command argument.
-pub fn error_with_argument(text: &str, word: &[u8]) -> Error {
+pub(super) fn error_with_argument(text: &str, word: &[u8]) -> Error {
     Error::concat(&[text.as_bytes(), clipped(word)])
 }
 

@@ -35,7 +35,7 @@ const RETRY_MS: u64 = 100;
 const MAX_DOUBLINGS: u32 = 6;
 const MIN_ATTEMPT_MS: u64 = 2000;
 
-pub enum Election {
+pub(super) enum Election {
     /// The primary is suspected.
     Polling {
         next_ms: u64,
@@ -52,7 +52,7 @@ pub enum Election {
     Asking(Attempt),
 }
 
-pub struct Attempt {
+pub(super) struct Attempt {
     epoch: u64,
     votes: BTreeSet<NodeId>,
     number: u32,
@@ -64,7 +64,7 @@ pub struct Attempt {
 }
 
 #[derive(Default)]
-pub struct Voter {
+pub(super) struct Voter {
     pub last_epoch: u64,
     /// The epoch of each vote that is waiting to be saved, by candidate.
     unsent: BTreeMap<NodeId, u64>,

@@ -29,7 +29,7 @@ const GRACE_MS: u64 = 1500;
 
 /// `cluster_state` and its inputs.
 #[derive(Default)]
-pub struct State {
+pub(super) struct State {
     pub is_ok: bool,
     pub serves_from_ms: u64,
     /// Whether the fields below reflect the table.
@@ -40,7 +40,7 @@ pub struct State {
 }
 
 impl State {
-    pub fn trusts_suspicions(&self) -> bool {
+    pub(super) fn trusts_suspicions(&self) -> bool {
         !self.is_in_minority && self.grace_until_ms.is_none()
     }
 }

@@ -17,7 +17,7 @@ use super::{Cluster, Interruption};
 use crate::slots::SlotSet;
 
 /// A recently claimed import. No two share a slot, which bounds their number.
-pub struct FreshImport {
+pub(super) struct FreshImport {
     source: NodeId,
     slots: SlotSet,
     until_ms: u64,
@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     /// Takes the pending interruptions. The driver passes them to all migration jobs before any job takes a step.
-    pub fn take_interruptions(&mut self) -> impl Iterator<Item = Interruption> + use<> {
+    pub(crate) fn take_interruptions(&mut self) -> impl Iterator<Item = Interruption> + use<> {
         std::mem::take(&mut self.interruptions).into_iter()
     }
 

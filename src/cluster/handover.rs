@@ -24,14 +24,14 @@ const PAUSE_MARGIN_MS: u64 = 1000;
 const OFFSET_POLL_MS: u64 = 20;
 
 #[derive(Default)]
-pub struct Handover {
+pub(super) struct Handover {
     /// The manual failover in progress, and its deadline.
     manual: Option<(ManualStep, u64)>,
     leaving: Option<Leaving>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ManualStep {
+pub(super) enum ManualStep {
     /// The primary's first step. `Pausing` and `Paused` follow.
     Draining(Drain),
     Pausing,
@@ -68,35 +68,35 @@ enum Succession {
 }
 
 impl Handover {
-    pub fn paused_offset(&self) -> Option<u64> {
+    pub(super) fn paused_offset(&self) -> Option<u64> {
         if let Some((ManualStep::Paused { offset }, _)) = self.manual { Some(offset) } else { None }
     }
 
     /// Whether this replica should request votes although its primary has not failed.
-    pub fn is_ready(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         matches!(self.manual, Some((ManualStep::Ready { .. } | ManualStep::Forced, _)))
     }
 
     /// Whether this primary has reported itself failed, and waits for a replica to take over.
-    pub fn has_resigned(&self) -> bool {
+    pub(super) fn has_resigned(&self) -> bool {
         matches!(self.leaving, Some(Leaving::Waiting { step: Succession::Resigned, .. }))
     }
 }
 
 impl Cluster {
     /// Whether a planned failover of this primary has begun. No slot migration may reach its hand-over then.
-    pub fn is_failing_over(&self) -> bool {
+    pub(crate) fn is_failing_over(&self) -> bool {
         self.myself().is_primary() && self.handover.manual.is_some()
     }
 
     /// Whether a manual failover waits for this replica's append-only file, which must then be synced immediately.
-    pub fn awaits_disk(&self) -> bool {
+    pub(crate) fn awaits_disk(&self) -> bool {
         matches!(self.handover.manual, Some((ManualStep::CatchingUp { .. }, _)))
     }
 
     /// Returns the condition that a planned failover waits for. The driver replies with
     /// [`Event::Drained`](super::Event::Drained).
-    pub fn wanted_drain(&self) -> Option<Drain> {
+    pub(crate) fn wanted_drain(&self) -> Option<Drain> {
         let Some((ManualStep::Draining(drain), _)) = self.handover.manual else { return None };
         (!self.has_contestable_import()).then_some(drain)
     }
@@ -104,7 +104,7 @@ impl Cluster {
     /// Whether it is safe to fail over to a replica on SIGTERM. It is not if this node persists its data and the
     /// replica does not: this node would come back as a replica, and after a restart of the whole cluster its slots
     /// would belong to an empty primary.
-    pub fn has_durable_successor(&self) -> bool {
+    pub(crate) fn has_durable_successor(&self) -> bool {
         let Some(key) = self.best_successor().filter(|key| self.is_less_durable(*key)) else { return true };
         warn!(
             "Keeping my slots: replica {} saves no data. Turn on 'appendonly' or 'save' there, or use SHUTDOWN FAILOVER.",

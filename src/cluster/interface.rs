@@ -22,12 +22,12 @@ use crate::slots::{CoreEndpoint, SlotSet};
 /// Identifies a bus connection. The state machine numbers outgoing links and the driver incoming ones. Numbers are
 /// never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum LinkId {
+pub(crate) enum LinkId {
     Outgoing(u64),
     Incoming(u64),
 }
 
-pub enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// The `wakes_at` deadline has passed.
     Woken,
     /// An outgoing link is established, or an incoming one accepted.
@@ -67,7 +67,7 @@ pub enum Event<'a> {
 
 /// What a primary waits for before it pauses writes for a planned failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Drain {
+pub(crate) enum Drain {
     /// Wait until no slot migration is in its final hand-over. Pending key removals need not finish, because a Basalt
     /// successor completes them.
     HandOvers,
@@ -78,7 +78,7 @@ pub enum Drain {
 
 /// An event that makes a migration from or to a node unsafe. Holds the node's ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Interruption {
+pub(crate) enum Interruption {
     /// One of the node's replicas has requested votes, and may take over its current slots.
     Election(String),
     /// The node has restarted, so it has forgotten any permission that it gave to claim its slots.
@@ -86,7 +86,7 @@ pub enum Interruption {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LossReason {
+pub(crate) enum LossReason {
     /// Nothing listens at the address.
     Refused,
     /// `cluster-link-sendbuf-limit` was exceeded.
@@ -95,7 +95,7 @@ pub enum LossReason {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReplicationState {
+pub(crate) struct ReplicationState {
     /// On a primary, the offset written. On a replica, the offset applied from its current primary, or 0 before it has
     /// any data.
     pub offset: u64,
@@ -111,14 +111,14 @@ pub struct ReplicationState {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Publication {
+pub(crate) struct Publication {
     pub is_sharded: bool,
     pub channel: Bytes,
     pub message: Bytes,
 }
 
 #[derive(Debug)]
-pub enum Action {
+pub(crate) enum Action {
     /// Opens a link. `host` is an address or a name. Sends may follow before the link is established.
     Connect {
         link: LinkId,
@@ -146,14 +146,14 @@ pub enum Action {
 
 /// The properties of a client's connection that decide which node addresses it is shown.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Viewer {
+pub(crate) struct Viewer {
     pub uses_tls: bool,
     /// The local address of the client's connection.
     pub local_ip: Option<IpAddr>,
 }
 
 /// A CLUSTER or DEBUG command whose arity has been checked against the command table.
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     /// The subcommand, in lower case.
     pub name: &'a str,
     pub args: Args<'a>,

@@ -22,7 +22,7 @@ mod handover;
 mod interface;
 mod limits;
 mod membership;
-pub mod migration;
+pub(crate) mod migration;
 mod node;
 mod nodes_conf;
 mod ownership;
@@ -42,7 +42,7 @@ use tracing::info;
 
 use crate::config::{Config, PrimaryAddress};
 use crate::types::rng::Rng;
-pub use interface::*;
+pub(crate) use interface::*;
 use node::{Node, NodeId, OpenSlots, Profile, Role};
 use table::{Key, MYSELF, Table};
 use wire::Address;
@@ -57,7 +57,7 @@ const MIN_NODE_TIMEOUT_MS: u64 = 100;
 const MAX_NODE_TIMEOUT_MS: u64 = i32::MAX as u64;
 
 /// Returns the effective node timeout.
-pub fn node_timeout_ms(config: &Config) -> u64 {
+pub(crate) fn node_timeout_ms(config: &Config) -> u64 {
     config.cluster_node_timeout.clamp(MIN_NODE_TIMEOUT_MS, MAX_NODE_TIMEOUT_MS)
 }
 
@@ -67,7 +67,7 @@ fn keeps_data_on_sigterm(config: &Config) -> bool {
     config.appendonly || words.has("save") || !(words.has("nosave") || config.save.0.is_empty())
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     config: Config,
     table: Table,
     current_epoch: u64,
@@ -135,7 +135,7 @@ impl Clock {
 impl Cluster {
     /// Creates the state machine from `saved`, the text of nodes.conf, or explains why that text is invalid. `seed`
     /// must be random, because a new node's ID is derived from it.
-    pub fn new(config: &Config, saved: Option<&str>, seed: u64, now_ms: u64) -> Result<Cluster, String> {
+    pub(crate) fn new(config: &Config, saved: Option<&str>, seed: u64, now_ms: u64) -> Result<Cluster, String> {
         let mut rng = Rng::new(seed);
         let mut myself = Node::new(NodeId::random(&mut rng), Role::Primary, Address::default(), now_ms);
         myself.shard = NodeId::random(&mut rng);
@@ -178,7 +178,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    pub fn configure(&mut self, config: &Config, now_ms: u64) {
+    pub(crate) fn configure(&mut self, config: &Config, now_ms: u64) {
         self.advance_clock(now_ms);
         let announced_or = |announced, port| if announced != 0 { announced } else { port };
         let plain = announced_or(config.cluster_announce_port, config.port);
@@ -211,7 +211,7 @@ impl Cluster {
         self.advance_all();
     }
 
-    pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
+    pub(crate) fn handle(&mut self, event: Event<'_>, now_ms: u64) {
         self.advance_clock(now_ms);
         match event {
             Event::Woken => self.on_timer(),
@@ -287,43 +287,43 @@ impl Cluster {
     }
 
     /// Returns the time at which the driver must send [`Event::Woken`].
-    pub fn wakes_at(&self) -> u64 {
+    pub(crate) fn wakes_at(&self) -> u64 {
         self.clock.wake_ms.min(self.bus.next_timer_ms())
     }
 
-    pub fn take_actions(&mut self) -> Vec<Action> {
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         take(&mut self.actions)
     }
 
     /// Whether [`Cluster::nodes_conf`] must be saved. The driver replies with [`Event::Saved`].
-    pub fn take_unsaved(&mut self) -> bool {
+    pub(crate) fn take_unsaved(&mut self) -> bool {
         take(&mut self.is_unsaved)
     }
 
     /// Whether [`Cluster::topology`] or [`Cluster::primary_address`] may have changed.
-    pub fn take_topology_changed(&mut self) -> bool {
+    pub(crate) fn take_topology_changed(&mut self) -> bool {
         take(&mut self.has_topology_changed)
     }
 
     /// Returns the address to replicate from, if this node is a replica.
-    pub fn primary_address(&self) -> Option<PrimaryAddress> {
+    pub(crate) fn primary_address(&self) -> Option<PrimaryAddress> {
         self.primary_endpoint().map(|(host, port)| PrimaryAddress { host: host.to_owned(), port })
     }
 
     /// Compares with [`Self::primary_address`] without allocating.
-    pub fn has_primary_at(&self, address: Option<&PrimaryAddress>) -> bool {
+    pub(crate) fn has_primary_at(&self, address: Option<&PrimaryAddress>) -> bool {
         self.primary_endpoint() == address.map(|address| (address.host.as_str(), address.port))
     }
 
     /// Whether this node must sync from its primary even if that primary is empty. That is the case after it has
     /// changed its role or its primary, or after CLUSTER REPLICATE has named the primary again. A new address of the
     /// same primary does not count, nor does a manual failover in which this node steps down.
-    pub fn has_chosen_primary(&self) -> bool {
+    pub(crate) fn has_chosen_primary(&self) -> bool {
         self.has_chosen_primary
     }
 
     /// Returns and resets [`Self::has_chosen_primary`]. Called once replication follows the chosen primary.
-    pub fn take_chosen_primary(&mut self) -> bool {
+    pub(crate) fn take_chosen_primary(&mut self) -> bool {
         self.replication.is_primary_empty &= !self.has_chosen_primary;
         take(&mut self.has_chosen_primary)
     }
@@ -333,7 +333,7 @@ impl Cluster {
         Some((&primary.address.ip, self.reachable_port(primary, self.config.tls_replication)))
     }
 
-    pub fn reset_stats(&mut self) {
+    pub(crate) fn reset_stats(&mut self) {
         self.bus.stats = bus::Stats::default();
     }
 

@@ -15,30 +15,30 @@ use crate::types::rng::Rng;
 
 /// The ID of a node or of a shard: 40 digits and lower-case letters.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct NodeId([u8; NodeId::LENGTH]);
+pub(super) struct NodeId([u8; NodeId::LENGTH]);
 
 impl NodeId {
-    pub const LENGTH: usize = 40;
+    pub(super) const LENGTH: usize = 40;
 
-    pub fn parse(text: &[u8]) -> Option<NodeId> {
+    pub(super) fn parse(text: &[u8]) -> Option<NodeId> {
         let id = NodeId(text.try_into().ok()?);
         id.0.iter().fold(true, |valid, byte| valid & (byte.is_ascii_digit() | byte.is_ascii_lowercase())).then_some(id)
     }
 
-    pub fn random(rng: &mut Rng) -> NodeId {
+    pub(super) fn random(rng: &mut Rng) -> NodeId {
         NodeId(std::array::from_fn(|_| b"0123456789abcdef"[rng.below(16)]))
     }
 
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(super) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    pub fn digest(&self) -> u64 {
+    pub(super) fn digest(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(&self.0)
     }
 
     /// Returns the ID under which clients see one of this node's per-shard endpoints. All nodes compute the same ID.
-    pub fn of_core(self, core: usize) -> NodeId {
+    pub(super) fn of_core(self, core: usize) -> NodeId {
         if core == 0 { self } else { NodeId::random(&mut Rng::new(self.digest() ^ core as u64)) }
     }
 }
@@ -56,7 +56,7 @@ impl fmt::Debug for NodeId {
 }
 
 /// Truncates an untrusted name and replaces with `_` each byte that could break a line of nodes.conf or the log.
-pub fn clean_name(text: &[u8]) -> String {
+pub(super) fn clean_name(text: &[u8]) -> String {
     let clean =
         |&byte: &u8| if byte.is_ascii_alphanumeric() || b"-._:/".contains(&byte) { char::from(byte) } else { '_' };
     text.iter().take(MAX_NAME_BYTES).map(clean).collect()
@@ -64,7 +64,7 @@ pub fn clean_name(text: &[u8]) -> String {
 
 /// The attributes that a node announces besides its address. Empty or 0 means not announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Profile {
+pub(super) struct Profile {
     pub hostname: String,
     pub human_name: String,
     pub client_ipv4: String,
@@ -80,16 +80,16 @@ pub struct Profile {
 static EMPTY_PROFILE: std::sync::LazyLock<Profile> = std::sync::LazyLock::new(Profile::default);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub(super) enum Direction {
     Migrating,
     Importing,
 }
 
 /// The slots being migrated key by key, each with its direction and the node at the other end.
-pub type OpenSlots = BTreeMap<u16, (Direction, NodeId)>;
+pub(super) type OpenSlots = BTreeMap<u16, (Direction, NodeId)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(super) enum Role {
     /// The node has not answered yet, and has a random placeholder ID.
     Handshake,
     Primary,
@@ -98,7 +98,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
+pub(super) enum Health {
     Ok,
     /// PFAIL: this node cannot reach it.
     Suspected,
@@ -108,7 +108,7 @@ pub enum Health {
     },
 }
 
-pub struct Node {
+pub(super) struct Node {
     pub id: NodeId,
     pub shard: NodeId,
     pub config_epoch: u64,
@@ -153,7 +153,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(id: NodeId, role: Role, address: Address, now_ms: u64) -> Node {
+    pub(super) fn new(id: NodeId, role: Role, address: Address, now_ms: u64) -> Node {
         Node {
             id,
             // Redis 7.0 has no shard IDs. Using the node ID gives the same default on all nodes.
@@ -186,12 +186,12 @@ impl Node {
         }
     }
 
-    pub fn profile(&self) -> &Profile {
+    pub(super) fn profile(&self) -> &Profile {
         self.profile.as_deref().unwrap_or(&EMPTY_PROFILE)
     }
 
     /// Replaces the profile. Returns whether it has changed.
-    pub fn set_profile(&mut self, profile: &Profile) -> bool {
+    pub(super) fn set_profile(&mut self, profile: &Profile) -> bool {
         let differs = self.profile() != profile;
         if differs {
             self.profile = Some(Box::new(profile.clone()));
@@ -199,15 +199,15 @@ impl Node {
         differs
     }
 
-    pub fn is_primary(&self) -> bool {
+    pub(super) fn is_primary(&self) -> bool {
         self.role == Role::Primary
     }
 
-    pub fn is_replica(&self) -> bool {
+    pub(super) fn is_replica(&self) -> bool {
         matches!(self.role, Role::Replica(_))
     }
 
-    pub fn primary(&self) -> Option<Key> {
+    pub(super) fn primary(&self) -> Option<Key> {
         match self.role {
             Role::Replica(primary) => primary,
             Role::Primary | Role::Handshake => None,
@@ -215,31 +215,31 @@ impl Node {
     }
 
     /// Whether the node is a primary with slots. Only those decide failures and elections.
-    pub fn is_voter(&self) -> bool {
+    pub(super) fn is_voter(&self) -> bool {
         !self.slots.is_empty()
     }
 
-    pub fn is_healthy(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         self.health == Health::Ok
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         matches!(self.health, Health::Failed { .. })
     }
 
     /// Whether the node has answered on the current outgoing link.
-    pub fn is_linked(&self) -> bool {
+    pub(super) fn is_linked(&self) -> bool {
         self.outgoing.is_some() && self.dials == 0
     }
 
     /// Returns the hosts to try when connecting: the IP address, then the host names.
-    pub fn hosts(&self) -> impl Iterator<Item = &str> + Clone {
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &str> + Clone {
         [&self.address.ip, &self.profile().hostname, self.met_as.as_deref().unwrap_or_default()]
             .into_iter()
             .filter(|host: &&str| !host.is_empty())
     }
 
-    pub fn flags(&self) -> u16 {
+    pub(super) fn flags(&self) -> u16 {
         let role = match self.role {
             Role::Handshake => flag::HANDSHAKE,
             Role::Primary => flag::PRIMARY,

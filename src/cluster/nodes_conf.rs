@@ -34,7 +34,7 @@ struct Relations<'a> {
 }
 
 impl Cluster {
-    pub fn nodes_conf(&self) -> String {
+    pub(crate) fn nodes_conf(&self) -> String {
         let mut text = String::new();
         let mut vars = format!("vars currentEpoch {} lastVoteEpoch {}", self.current_epoch, self.voter.last_epoch);
         for (key, node) in self.table.members() {

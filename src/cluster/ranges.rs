@@ -5,20 +5,20 @@
 
 use crate::slots::SLOTS;
 
-pub const BITMAP_BYTES: usize = SLOTS as usize / 8;
+pub(super) const BITMAP_BYTES: usize = SLOTS as usize / 8;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ranges(Vec<(u16, u16)>);
+pub(super) struct Ranges(Vec<(u16, u16)>);
 
 impl Ranges {
     /// Returns `None` unless the pairs of first and last slot satisfy the invariant.
-    pub fn checked(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
+    pub(super) fn checked(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
         let is_valid = pairs.iter().all(|&(first, last)| first <= last && last < SLOTS)
             && pairs.windows(2).all(|two| two[0].1 + 1 < two[1].0);
         is_valid.then_some(Ranges(pairs))
     }
 
-    pub fn from_bitmap(bitmap: &[u8; BITMAP_BYTES]) -> Ranges {
+    pub(super) fn from_bitmap(bitmap: &[u8; BITMAP_BYTES]) -> Ranges {
         let mut pairs = Vec::new();
         let mut open = None;
         for (word, base) in bitmap.as_chunks::<8>().0.iter().zip((0..SLOTS).step_by(64)) {
@@ -38,7 +38,7 @@ impl Ranges {
         Ranges(pairs)
     }
 
-    pub fn bitmap(&self) -> [u8; BITMAP_BYTES] {
+    pub(super) fn bitmap(&self) -> [u8; BITMAP_BYTES] {
         let mut bitmap = [0; BITMAP_BYTES];
         for &(first, last) in &self.0 {
             let (from, to) = (usize::from(first / 8), usize::from(last / 8));
@@ -55,19 +55,19 @@ impl Ranges {
     }
 
     /// Returns the first and last slot of each range.
-    pub fn pairs(&self) -> &[(u16, u16)] {
+    pub(super) fn pairs(&self) -> &[(u16, u16)] {
         &self.0
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
+    pub(super) fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         self.0.iter().flat_map(|&(first, last)| first..last + 1)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.0.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
     }
 
@@ -77,11 +77,11 @@ impl Ranges {
         if self.0.get(at).is_some_and(|range| range.0 <= slot) { Ok(at) } else { Err(at) }
     }
 
-    pub fn contains(&self, slot: u16) -> bool {
+    pub(super) fn contains(&self, slot: u16) -> bool {
         self.search(slot).is_ok()
     }
 
-    pub fn insert(&mut self, slot: u16) {
+    pub(super) fn insert(&mut self, slot: u16) {
         debug_assert!(slot < SLOTS);
         let Err(at) = self.search(slot) else { return };
         let joins_previous = at > 0 && self.0[at - 1].1 + 1 == slot;
@@ -94,7 +94,7 @@ impl Ranges {
         }
     }
 
-    pub fn remove(&mut self, slot: u16) {
+    pub(super) fn remove(&mut self, slot: u16) {
         let Ok(at) = self.search(slot) else { return };
         let (first, last) = self.0[at];
         match (first == slot, last == slot) {
@@ -108,13 +108,13 @@ impl Ranges {
         }
     }
 
-    pub fn within(&self, bounds: &std::ops::Range<u16>) -> Ranges {
+    pub(super) fn within(&self, bounds: &std::ops::Range<u16>) -> Ranges {
         let cut = self.0.iter().map(|&(first, last)| first.max(bounds.start)..(last + 1).min(bounds.end));
         Ranges(cut.filter(|range| !range.is_empty()).map(|range| (range.start, range.end - 1)).collect())
     }
 
     /// Returns the slots that are not in `other`. The cost depends on the number of ranges, not of slots.
-    pub fn without(&self, other: &Ranges) -> Ranges {
+    pub(super) fn without(&self, other: &Ranges) -> Ranges {
         let mut rest = Vec::new();
         for &(mut first, last) in &self.0 {
             let (Ok(at) | Err(at)) = other.search(first);

@@ -20,11 +20,11 @@ use crate::slots::SLOTS;
 use crate::types::rng::Rng;
 
 /// A node's index in the table. It may be reused after the node is removed.
-pub type Key = u16;
-pub const MYSELF: Key = 0;
+pub(super) type Key = u16;
+pub(super) const MYSELF: Key = 0;
 const NO_OWNER: Key = Key::MAX;
 
-pub struct Table {
+pub(super) struct Table {
     nodes: Slab<Node>,
     keys: HashMap<NodeId, Key>,
     owners: Vec<Key>,
@@ -40,7 +40,7 @@ pub struct Table {
 }
 
 impl Table {
-    pub fn new(myself: Node) -> Table {
+    pub(super) fn new(myself: Node) -> Table {
         let mut table = Table {
             nodes: Slab::new(),
             keys: HashMap::new(),
@@ -57,7 +57,7 @@ impl Table {
     }
 
     /// Adds a healthy node without slots or a primary. Returns `None` if the table is full or already has the ID.
-    pub fn add(&mut self, node: Node) -> Option<Key> {
+    pub(super) fn add(&mut self, node: Node) -> Option<Key> {
         if self.nodes.len() >= MAX_NODES || self.keys.contains_key(&node.id) {
             return None;
         }
@@ -67,7 +67,7 @@ impl Table {
         Some(key)
     }
 
-    pub fn remove(&mut self, key: Key) {
+    pub(super) fn remove(&mut self, key: Key) {
         debug_assert_ne!(key, MYSELF);
         self.toggle_member(key);
         self.set_role(key, Role::Replica(None));
@@ -83,7 +83,7 @@ impl Table {
     }
 
     /// Ends a handshake: the node gets its real ID, which the table does not have yet.
-    pub fn identify(&mut self, key: Key, id: NodeId) {
+    pub(super) fn identify(&mut self, key: Key, id: NodeId) {
         let node = &mut self.nodes[key.into()];
         self.keys.remove(&node.id);
         (node.id, node.shard, node.role) = (id, id, Role::Primary);
@@ -98,7 +98,7 @@ impl Table {
     }
 
     /// Sets a node's role. A node that stops being a primary loses its slots.
-    pub fn set_role(&mut self, key: Key, role: Role) {
+    pub(super) fn set_role(&mut self, key: Key, role: Role) {
         if let Some(old) = self[key].primary() {
             self[old].replicas.retain(|replica| *replica != key);
         }
@@ -114,7 +114,7 @@ impl Table {
         }
     }
 
-    pub fn set_health(&mut self, key: Key, health: Health) {
+    pub(super) fn set_health(&mut self, key: Key, health: Health) {
         self[key].health = health;
         self.suspected.remove(&key);
         self.failed.remove(&key);
@@ -125,11 +125,11 @@ impl Table {
         };
     }
 
-    pub fn assign(&mut self, slots: &Ranges, owner: Option<Key>) {
+    pub(super) fn assign(&mut self, slots: &Ranges, owner: Option<Key>) {
         slots.iter().for_each(|slot| self.set_owner(slot, owner));
     }
 
-    pub fn set_owner(&mut self, slot: u16, owner: Option<Key>) {
+    pub(super) fn set_owner(&mut self, slot: u16, owner: Option<Key>) {
         if let Some(old) = self.owner(slot) {
             self.unclaimed.remove(slot);
             self[old].slots.remove(slot);
@@ -149,81 +149,81 @@ impl Table {
         }
     }
 
-    pub fn owner(&self, slot: u16) -> Option<Key> {
+    pub(super) fn owner(&self, slot: u16) -> Option<Key> {
         Some(self.owners[usize::from(slot)]).filter(|owner| *owner != NO_OWNER)
     }
 
     /// Returns the slot's owner, unless it has given the slot up.
-    pub fn claimant(&self, slot: u16) -> Option<Key> {
+    pub(super) fn claimant(&self, slot: u16) -> Option<Key> {
         self.owner(slot).filter(|_| !self.unclaimed.contains(slot))
     }
 
     /// Finds a node by ID, including the placeholder ID of a handshake.
-    pub fn find_any(&self, id: &NodeId) -> Option<Key> {
+    pub(super) fn find_any(&self, id: &NodeId) -> Option<Key> {
         self.keys.get(id).copied()
     }
 
-    pub fn find(&self, id: &NodeId) -> Option<Key> {
+    pub(super) fn find(&self, id: &NodeId) -> Option<Key> {
         self.find_any(id).filter(|key| self[*key].role != Role::Handshake)
     }
 
-    pub fn get(&self, key: Key) -> Option<&Node> {
+    pub(super) fn get(&self, key: Key) -> Option<&Node> {
         self.nodes.get(key.into())
     }
 
     /// Iterates over all nodes, starting with this node.
-    pub fn iter(&self) -> impl Iterator<Item = (Key, &Node)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Key, &Node)> {
         self.nodes.iter().map(|(key, node)| (key as Key, node))
     }
 
     /// Iterates over all nodes that are not in a handshake.
-    pub fn members(&self) -> impl Iterator<Item = (Key, &Node)> {
+    pub(super) fn members(&self) -> impl Iterator<Item = (Key, &Node)> {
         self.iter().filter(|(_, node)| node.role != Role::Handshake)
     }
 
     /// Returns all members except this node.
-    pub fn peers(&self) -> Vec<Key> {
+    pub(super) fn peers(&self) -> Vec<Key> {
         self.members().skip(1).map(|(key, _)| key).collect()
     }
 
     /// Iterates once over the other nodes, starting at a random position.
-    pub fn peers_from_random_start(&self, rng: &mut Rng) -> impl Iterator<Item = Key> + use<'_> {
+    pub(super) fn peers_from_random_start(&self, rng: &mut Rng) -> impl Iterator<Item = Key> + use<'_> {
         let end = self.nodes.iter().next_back().map_or(1, |(key, _)| key + 1);
         let start = 1 + rng.below(end.max(2) - 1);
         (start..end).chain(1..start).filter(|key| self.nodes.contains(*key)).map(|key| key as Key)
     }
 
     /// Returns the node's primary, or the node itself if it has none.
-    pub fn primary_or_self(&self, key: Key) -> Key {
+    pub(super) fn primary_or_self(&self, key: Key) -> Key {
         self[key].primary().unwrap_or(key)
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    pub fn suspected(&self) -> &BTreeSet<Key> {
+    pub(super) fn suspected(&self) -> &BTreeSet<Key> {
         &self.suspected
     }
 
-    pub fn failed(&self) -> &BTreeSet<Key> {
+    pub(super) fn failed(&self) -> &BTreeSet<Key> {
         &self.failed
     }
 
-    pub fn voters(&self) -> impl ExactSizeIterator<Item = Key> {
+    pub(super) fn voters(&self) -> impl ExactSizeIterator<Item = Key> {
         self.voters.iter().map(|(_, key)| *key)
     }
 
-    pub fn quorum(&self) -> usize {
+    pub(super) fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    pub fn assigned_slots(&self) -> usize {
+    pub(super) fn assigned_slots(&self) -> usize {
         self.assigned_slots
     }
 
     /// Returns a hash of the member IDs, which is equal on nodes that know the same members.
-    pub fn members_digest(&self) -> u32 {
+    pub(super) fn members_digest(&self) -> u32 {
         self.members
     }
 }

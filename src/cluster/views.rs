@@ -52,7 +52,7 @@ fn unless_empty(text: &str) -> Option<Field<'_>> {
 }
 
 impl Cluster {
-    pub fn topology(&self) -> Topology {
+    pub(crate) fn topology(&self) -> Topology {
         let keys: Vec<Key> = self.table.members().map(|(key, _)| key).collect();
         let index = |key| keys.binary_search(&key).ok().map(|index| index as NodeIndex);
         let open = |wanted| {

@@ -184,7 +184,7 @@ const NEGATIVE: Error = Error::text("ERR timeout is negative");
 const OUT_OF_RANGE: Error = Error::text("ERR timeout is out of range");
 
 /// Parses a timeout in seconds, decimals allowed, into a deadline. A timeout of 0 means no deadline.
-pub fn deadline_from_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
+pub(crate) fn deadline_from_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     const NOT_A_FLOAT: Error = Error::text("ERR timeout is not a float or out of range");
     let Some(seconds) = parse_f64(arg) else {
         // Redis parses a long double. A value that is a valid long double but not a valid double is either far too
@@ -203,7 +203,7 @@ pub fn deadline_from_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Err
 }
 
 /// Parses a timeout in milliseconds into a deadline. A timeout of 0 means no deadline.
-pub fn deadline_from_millis(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
+pub(crate) fn deadline_from_millis(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
     let ms = parse_i64(arg).ok_or(Error::text("ERR timeout is not an integer or out of range"))?;
     deadline_after(ms, now_ms)
 }

@@ -84,7 +84,7 @@ impl From<WrongType> for Error {
 pub type Outcome = Result<(), Error>;
 
 /// Maximum bytes that an error echoes of an unknown word, and of the arguments after it.
-pub const ERROR_TEXT_BYTES: usize = 128;
+pub(super) const ERROR_TEXT_BYTES: usize = 128;
 
 /// Truncates `arg` at its first NUL byte, as C would.
 pub fn c_string(arg: &[u8]) -> &[u8] {

@@ -10,16 +10,16 @@ use crate::resp::Args;
 use crate::types::hash::MAX_EXPIRE_AT_MS;
 
 /// Per-field reply: the field does not exist.
-pub const NO_FIELD: i64 = -2;
+pub(super) const NO_FIELD: i64 = -2;
 /// Per-field reply: the field has no expiry.
-pub const NO_EXPIRY: i64 = -1;
-pub const CONDITION_NOT_MET: i64 = 0;
-pub const DONE: i64 = 1;
+pub(super) const NO_EXPIRY: i64 = -1;
+pub(super) const CONDITION_NOT_MET: i64 = 0;
+pub(super) const DONE: i64 = 1;
 /// Per-field reply: the time was in the past, so the field was deleted.
-pub const DELETED: i64 = 2;
+pub(super) const DELETED: i64 = 2;
 
 /// The keywords that differ between the hash commands and the set commands.
-pub struct Family {
+pub(super) struct Family {
     /// The keyword that introduces the field list, in lower case.
     keyword: &'static str,
     /// The name of the field count in HEXPIRE's error text.
@@ -32,7 +32,7 @@ pub struct Family {
     if_none: &'static str,
 }
 
-pub const FIELDS: Family = Family {
+pub(super) const FIELDS: Family = Family {
     keyword: "fields",
     count_name: "numFields",
     add_command: "hsetex",
@@ -40,7 +40,7 @@ pub const FIELDS: Family = Family {
     if_all: "FXX",
     if_none: "FNX",
 };
-pub const MEMBERS: Family = Family {
+pub(super) const MEMBERS: Family = Family {
     keyword: "members",
     count_name: "numMembers",
     add_command: "saddex",
@@ -51,7 +51,7 @@ pub const MEMBERS: Family = Family {
 
 impl Family {
     /// Returns the index of the first field after `FIELDS numfields` at argument `at`. The fields must end the command.
-    pub fn first(&self, args: &Args<'_>, at: usize) -> Result<usize, Error> {
+    pub(super) fn first(&self, args: &Args<'_>, at: usize) -> Result<usize, Error> {
         let not_positive = || Error::with(format!("ERR Number of {} must be a positive integer", self.keyword));
         let count = self.count(args, at)?.ok_or_else(not_positive)?;
         if at + 2 + count == args.len() { Ok(at + 2) } else { Err(self.wrong_count()) }
@@ -72,7 +72,7 @@ impl Family {
 }
 
 /// Parses a field's expiry into Unix milliseconds.
-pub fn field_time(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
+pub(super) fn field_time(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
     let amount = int(amount)?;
     if amount < 0 {
         return Err(Error::text("ERR invalid expire time, must be >= 0"));
@@ -109,7 +109,7 @@ impl Condition {
 }
 
 /// The arguments of HEXPIRE and SEXPIRE after the time.
-pub struct ExpireOptions<'a> {
+pub(super) struct ExpireOptions<'a> {
     args: Args<'a>,
     /// Valkey allows XX together with GT or LT.
     conditions: [Option<Condition>; 2],
@@ -118,7 +118,7 @@ pub struct ExpireOptions<'a> {
 }
 
 impl<'a> ExpireOptions<'a> {
-    pub fn parse(args: &Args<'a>, family: &Family) -> Result<Self, Error> {
+    pub(super) fn parse(args: &Args<'a>, family: &Family) -> Result<Self, Error> {
         let mut options = ExpireOptions { args: *args, conditions: [None; 2], first: 0, count: 0 };
         let at = 3 + args.iter_from(3).take_while(|word| options.take_condition(word)).count();
         let not_positive = || Error::with(format!("ERR Parameter `{}` should be greater than 0", family.count_name));
@@ -142,26 +142,26 @@ impl<'a> ExpireOptions<'a> {
         true
     }
 
-    pub fn fields(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+    pub(super) fn fields(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.args.iter_from(self.first).take(self.count)
     }
 
     /// Returns whether the new expiry replaces the old one.
-    pub fn allow(&self, old_ms: Option<u64>, new_ms: u64) -> bool {
+    pub(super) fn allow(&self, old_ms: Option<u64>, new_ms: u64) -> bool {
         self.conditions.iter().flatten().all(|condition| condition.holds(old_ms, new_ms))
     }
 }
 
 /// How HSETEX and SADDEX change the expiries of their fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Lifetime {
+pub(super) enum Lifetime {
     Unspecified,
     Keep,
     At(u64),
 }
 
 /// The arguments of HSETEX and SADDEX.
-pub struct AddOptions<'a> {
+pub(super) struct AddOptions<'a> {
     args: Args<'a>,
     /// `Some(true)` for FXX (all fields must exist), `Some(false)` for FNX (none may exist).
     must_exist: Option<bool>,
@@ -173,7 +173,7 @@ pub struct AddOptions<'a> {
 }
 
 impl<'a> AddOptions<'a> {
-    pub fn parse(args: &Args<'a>, family: &Family, now_ms: u64) -> Result<Self, Error> {
+    pub(super) fn parse(args: &Args<'a>, family: &Family, now_ms: u64) -> Result<Self, Error> {
         let width = family.add_width;
         let mut options =
             AddOptions { args: *args, must_exist: None, lifetime: Lifetime::Unspecified, first: 0, len: 0, width };
@@ -218,16 +218,16 @@ impl<'a> AddOptions<'a> {
     }
 
     /// Returns the fields, each followed by its value if it has one.
-    pub fn data(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+    pub(super) fn data(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.args.iter_from(self.first).take(self.len)
     }
 
-    pub fn fields(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+    pub(super) fn fields(&self) -> impl ExactSizeIterator<Item = &'a [u8]> {
         self.data().step_by(self.width)
     }
 
     /// Returns whether the existence condition holds.
-    pub fn allow(&self, exists: impl Fn(&[u8]) -> bool) -> bool {
+    pub(super) fn allow(&self, exists: impl Fn(&[u8]) -> bool) -> bool {
         self.must_exist.is_none_or(|wanted| self.fields().all(|field| exists(field) == wanted))
     }
 }

@@ -1,11 +1,11 @@
 //! The server version and mode reported to clients.
 
 /// The Redis version reported to clients. Some clients gate features on it.
-pub const REDIS_VERSION: &str = "7.4.6";
+pub(crate) const REDIS_VERSION: &str = "7.4.6";
 
 /// The version that this node announces with `REPLCONF version`. Only Valkey reads it. Valkey assumes that any version
 /// after 7.2 is a Valkey 8 replica, which applies `CLUSTER SETSLOT` from the replication stream.
-pub const REPLICA_VERSION: &str = "7.2.4";
+pub(crate) const REPLICA_VERSION: &str = "7.2.4";
 
 /// The server mode reported to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

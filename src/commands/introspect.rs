@@ -14,7 +14,7 @@ use crate::resp::{Args, Writer};
 use crate::types::glob::{self, Case};
 
 /// Executes COMMAND or one of its subcommands. `id` is the result of [`Commands::resolve`] for `args`.
-pub fn execute(commands: &Commands, id: CommandId, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+pub(crate) fn execute(commands: &Commands, id: CommandId, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
     match commands.get(id).name {
         "count" => out.int(commands.named().len() as i64),
         "docs" => docs(commands, args, out),
@@ -315,7 +315,7 @@ fn write_argument(argument: &Argument, out: &mut Writer<'_>) {
 }
 
 /// Returns the HELP of a container in Redis's format: a heading line, then two lines per subcommand, with HELP last.
-pub fn help(container: &Command) -> Vec<String> {
+pub(crate) fn help(container: &Command) -> Vec<String> {
     let name = container.name.to_ascii_uppercase();
     let mut lines = vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
     if !matches!(container.handler, Handler::Container) {
@@ -331,7 +331,7 @@ pub fn help(container: &Command) -> Vec<String> {
 }
 
 /// Replies with the HELP of a container.
-pub fn write_help(container: &Command, out: &mut Writer<'_>) {
+pub(crate) fn write_help(container: &Command, out: &mut Writer<'_>) {
     let lines = help(container);
     out.array(lines.len());
     lines.iter().for_each(|line| out.simple(line));

@@ -16,7 +16,7 @@ use crate::types::numbers::parse_u64;
 
 /// The arguments do not match a key specification, for example because a key count is not a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InvalidKeys;
+pub(crate) struct InvalidKeys;
 
 /// The keys that one specification names: each `step`-th argument from `first` to `last`, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl KeyRange {
 /// Returns the index of the command's key if every call has exactly one key at a fixed position. Most commands are
 /// routed this way.
 #[inline]
-pub const fn single_key(command: &Command) -> Option<u8> {
+pub(crate) const fn single_key(command: &Command) -> Option<u8> {
     match command.keys {
         [KeySpec { begin: BeginSearch::Index(index), find: FindKeys::Range { last: 0, .. }, access, .. }]
             if !access.has(KeyAccess::NOT_KEY) =>
@@ -59,7 +59,7 @@ pub const fn single_key(command: &Command) -> Option<u8> {
 
 /// Returns the keys that `spec` names. Returns `None` if its option is absent, its count is zero, or its arguments are
 /// not keys.
-pub fn key_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
+pub(crate) fn key_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
     if spec.access.has(KeyAccess::NOT_KEY) { Ok(None) } else { named_range(spec, args) }
 }
 
@@ -100,7 +100,7 @@ fn key_count(index: usize, args: &Args<'_>) -> Result<usize, InvalidKeys> {
 }
 
 /// Returns all keys of a command as (argument index, access flags), in the order of the specifications.
-pub fn keys<'a>(command: &'a Command, args: &Args<'a>) -> Result<Keys<'a>, InvalidKeys> {
+pub(crate) fn keys<'a>(command: &'a Command, args: &Args<'a>) -> Result<Keys<'a>, InvalidKeys> {
     for spec in command.keys {
         key_range(spec, args)?;
     }
@@ -109,7 +109,7 @@ pub fn keys<'a>(command: &'a Command, args: &Args<'a>) -> Result<Keys<'a>, Inval
 
 /// Calls `f` with the argument index of each key. Stops at the first specification that the arguments do not match.
 #[inline]
-pub fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut(usize)) -> Result<(), InvalidKeys> {
+pub(crate) fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut(usize)) -> Result<(), InvalidKeys> {
     for spec in command.keys {
         if let Some(range) = key_range(spec, args)? {
             range.indices().for_each(&mut f);
@@ -121,7 +121,7 @@ pub fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut(usize)
 /// Calls `f` with the index of each argument whose slot routes the command in a cluster: keys, shard channels and
 /// cursors. Invalid arguments are left for the handler to reject.
 #[inline]
-pub fn for_each_routed(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
+pub(crate) fn for_each_routed(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
     // The initial cursor does not identify a slot.
     if command.name == "clusterscan" && args.is(1, "0") {
         return;
@@ -131,7 +131,7 @@ pub fn for_each_routed(command: &Command, args: &Args<'_>, f: impl FnMut(usize))
 
 /// The iterator returned by [`keys`].
 #[derive(Clone)]
-pub struct Keys<'a> {
+pub(crate) struct Keys<'a> {
     command: &'a Command,
     args: Args<'a>,
     next_spec: usize,

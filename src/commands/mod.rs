@@ -7,40 +7,40 @@
 //!
 //! Knows keys, values and replies, but never connections, sockets or other shards.
 
-pub mod bitmap;
-pub mod blocking;
-pub mod clients;
+pub(crate) mod bitmap;
+pub(crate) mod blocking;
+pub(crate) mod clients;
 mod error;
 mod field_options;
-pub mod generic;
-pub mod geo;
-pub mod hash;
-pub mod hyperloglog;
-pub mod identity;
-pub mod introspect;
-pub mod keys;
-pub mod list;
+pub(crate) mod generic;
+pub(crate) mod geo;
+pub(crate) mod hash;
+pub(crate) mod hyperloglog;
+pub(crate) mod identity;
+pub(crate) mod introspect;
+pub(crate) mod keys;
+pub(crate) mod list;
 pub mod lookup;
-pub mod options;
-pub mod propagation;
+pub(crate) mod options;
+pub(crate) mod propagation;
 mod random_repeats;
 #[cfg(test)]
 mod recorded_replies;
-pub mod redaction;
-pub mod replication;
-pub mod scan_options;
-pub mod scratch;
-pub mod set;
-pub mod sort;
+pub(crate) mod redaction;
+pub(crate) mod replication;
+pub(crate) mod scan_options;
+pub(crate) mod scratch;
+pub(crate) mod set;
+pub(crate) mod sort;
 mod spec;
-pub mod stream;
-pub mod string;
-pub mod syntax;
+pub(crate) mod stream;
+pub(crate) mod string;
+pub(crate) mod syntax;
 pub mod table;
 #[cfg(test)]
 mod testing;
-pub mod traits;
-pub mod zset;
+pub(crate) mod traits;
+pub(crate) mod zset;
 
 pub use error::{Error, Outcome, c_string, clipped};
 pub use spec::{Acl, BeginSearch, Command, FindKeys, Flags, Group, Handler, KeyAccess, KeyParser, KeySpec, Server};

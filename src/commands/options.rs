@@ -12,33 +12,33 @@ use crate::types::numbers::parse_i64;
 
 /// Looks up `word` in a table of keywords, ignoring case.
 #[inline]
-pub fn keyword<T: Copy>(word: &[u8], keywords: &[(&[u8], T)]) -> Option<T> {
+pub(crate) fn keyword<T: Copy>(word: &[u8], keywords: &[(&[u8], T)]) -> Option<T> {
     keywords.iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, value)| *value)
 }
 
 /// Parses an integer argument.
 #[inline]
-pub fn int(arg: &[u8]) -> Result<i64, Error> {
+pub(crate) fn int(arg: &[u8]) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::NotInteger)
 }
 
 /// Parses a hash slot number.
-pub fn slot(arg: &[u8]) -> Result<u16, Error> {
+pub(crate) fn slot(arg: &[u8]) -> Result<u16, Error> {
     let slot = parse_i64(arg).and_then(|slot| u16::try_from(slot).ok());
     slot.filter(|slot| *slot < SLOTS).ok_or(Error::text("ERR Invalid or out of range slot"))
 }
 
 /// Parses a database index, which must be below `databases`.
-pub fn database(databases: usize, arg: &[u8]) -> Result<usize, Error> {
+pub(crate) fn database(databases: usize, arg: &[u8]) -> Result<usize, Error> {
     const NOT_AN_INT: Error = Error::text("ERR value is out of range, value must between -2147483648 and 2147483647");
     let index = i32::try_from(int(arg)?).map_err(|_| NOT_AN_INT)?;
     usize::try_from(index).ok().filter(|index| *index < databases).ok_or(Error::text("ERR DB index is out of range"))
 }
 
-pub const STRING_TOO_LONG: Error = Error::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
+pub(crate) const STRING_TOO_LONG: Error = Error::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
 
 /// Fails if a string of `bytes` bytes would exceed `proto-max-bulk-len`.
-pub fn check_string_length(ctx: &Ctx<'_>, bytes: u64) -> Result<(), Error> {
+pub(crate) fn check_string_length(ctx: &Ctx<'_>, bytes: u64) -> Result<(), Error> {
     if bytes > ctx.max_bulk_bytes {
         return Err(STRING_TOO_LONG);
     }
@@ -48,7 +48,7 @@ pub fn check_string_length(ctx: &Ctx<'_>, bytes: u64) -> Result<(), Error> {
 /// Converts the inclusive range `start..=end` over `len` elements to a half-open range, or `None` if it is empty.
 /// Negative indices count from the end. Indices are clamped, so a range entirely before the first element selects that
 /// element.
-pub fn clamp_range(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
+pub(crate) fn clamp_range(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
     let from_front = |index: i64| {
         if index < 0 { len.saturating_sub(index.unsigned_abs()) } else { index as u64 }
     };
@@ -57,7 +57,7 @@ pub fn clamp_range(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
 }
 
 /// Like [`clamp_range`], but returns `None` if both indices are negative and `start > end` (GETRANGE, BITCOUNT).
-pub fn clamp_uncrossed(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
+pub(crate) fn clamp_uncrossed(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
     if start < 0 && end < 0 && start > end {
         return None;
     }
@@ -66,7 +66,7 @@ pub fn clamp_uncrossed(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
 
 /// The unit and base of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeForm {
+pub(crate) enum TimeForm {
     /// EX
     Seconds,
     /// PX
@@ -78,7 +78,7 @@ pub enum TimeForm {
 }
 
 impl TimeForm {
-    pub fn from_word(word: &[u8]) -> Option<TimeForm> {
+    pub(crate) fn from_word(word: &[u8]) -> Option<TimeForm> {
         const WORDS: [(&[u8], TimeForm); 4] = [
             (b"ex", TimeForm::Seconds),
             (b"px", TimeForm::Millis),
@@ -88,12 +88,12 @@ impl TimeForm {
         keyword(word, &WORDS)
     }
 
-    pub fn is_absolute(self) -> bool {
+    pub(crate) fn is_absolute(self) -> bool {
         matches!(self, TimeForm::AtSeconds | TimeForm::AtMillis)
     }
 
     /// Converts `amount` to Unix milliseconds, which may be in the past or negative. Returns `None` on overflow.
-    pub fn at_ms(self, amount: i64, now_ms: u64) -> Option<i64> {
+    pub(crate) fn at_ms(self, amount: i64, now_ms: u64) -> Option<i64> {
         let millis = match self {
             TimeForm::Seconds | TimeForm::AtSeconds => amount.checked_mul(1000)?,
             TimeForm::Millis | TimeForm::AtMillis => amount,
@@ -104,7 +104,7 @@ impl TimeForm {
 
 /// An unparsed time argument. The syntax of all options is checked before any of their numbers is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeArg<'a> {
+pub(crate) struct TimeArg<'a> {
     pub form: TimeForm,
     pub amount: &'a [u8],
 }
@@ -112,7 +112,7 @@ pub struct TimeArg<'a> {
 impl TimeArg<'_> {
     /// Returns the time in Unix milliseconds, for commands that require a positive amount. `command` is named in the
     /// error.
-    pub fn at_ms(self, now_ms: u64, command: &str) -> Result<u64, Error> {
+    pub(crate) fn at_ms(self, now_ms: u64, command: &str) -> Result<u64, Error> {
         let amount = int(self.amount)?;
         let at_ms = self.form.at_ms(amount, now_ms).filter(|_| amount > 0);
         at_ms.map(|at_ms| at_ms as u64).ok_or_else(|| Error::invalid_expire(command))
@@ -121,7 +121,7 @@ impl TimeArg<'_> {
 
 /// The expiry option of SET and GETEX.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lifetime<'a> {
+pub(crate) enum Lifetime<'a> {
     Unspecified,
     /// KEEPTTL
     Keep,
@@ -133,7 +133,7 @@ pub enum Lifetime<'a> {
 impl<'a> Lifetime<'a> {
     /// Accepts the option at argument `i` if it is `EX`, `PX`, `EXAT` or `PXAT` followed by a time, and no earlier
     /// option conflicts with it. If the same option is repeated, the last one applies.
-    pub fn take_time(&mut self, args: &Args<'a>, i: usize) -> bool {
+    pub(crate) fn take_time(&mut self, args: &Args<'a>, i: usize) -> bool {
         let (Some(form), Some(amount)) = (TimeForm::from_word(args.get(i)), args.opt(i + 1)) else { return false };
         let agrees = match self {
             Lifetime::Unspecified => true,
@@ -147,7 +147,7 @@ impl<'a> Lifetime<'a> {
     }
 
     /// Accepts KEEPTTL or PERSIST if no other expiry option came before.
-    pub fn take_word(&mut self, word: Lifetime<'a>) -> bool {
+    pub(crate) fn take_word(&mut self, word: Lifetime<'a>) -> bool {
         let agrees = *self == Lifetime::Unspecified || *self == word;
         if agrees {
             *self = word;
@@ -156,7 +156,7 @@ impl<'a> Lifetime<'a> {
     }
 
     /// Returns the expiry to apply to the key being set.
-    pub fn expiry(self, now_ms: u64, command: &str) -> Result<Expiry, Error> {
+    pub(crate) fn expiry(self, now_ms: u64, command: &str) -> Result<Expiry, Error> {
         match self {
             Lifetime::Unspecified | Lifetime::Persist => Ok(Expiry::None),
             Lifetime::Keep => Ok(Expiry::Keep),

@@ -15,7 +15,7 @@ const EAGER_BYTES: usize = 1024 * 1024;
 
 /// Writes `count` elements of a non-empty collection, or as many as the reply limit allows. The caller has written the
 /// array header. `draw` writes one random element. `fill` adds elements to the pool until all are added or it is full.
-pub fn write_repeated(
+pub(super) fn write_repeated(
     out: &mut Writer<'_>,
     count: u64,
     mut rng: Rng,

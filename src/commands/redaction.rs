@@ -11,10 +11,10 @@ use crate::config;
 use crate::resp::Args;
 
 /// The placeholder for a secret argument.
-pub const REDACTED: &[u8] = b"(redacted)";
+pub(crate) const REDACTED: &[u8] = b"(redacted)";
 
 /// The arguments of a command, with secrets replaced by [`REDACTED`].
-pub struct RedactedArgs<'a> {
+pub(crate) struct RedactedArgs<'a> {
     args: Args<'a>,
     /// Indices of the secret arguments, in ascending order.
     secret: Vec<usize>,
@@ -22,7 +22,7 @@ pub struct RedactedArgs<'a> {
 
 impl<'a> RedactedArgs<'a> {
     /// Redacts `args`. `command` is `None` if the command is unknown under any name.
-    pub fn of(command: Option<&Command>, args: &Args<'a>) -> RedactedArgs<'a> {
+    pub(crate) fn of(command: Option<&Command>, args: &Args<'a>) -> RedactedArgs<'a> {
         let secret = match command.map(|command| (&command.handler, command.name)) {
             Some((Handler::Server(Server::Auth), _)) => (1..args.len()).collect(),
             Some((Handler::Server(Server::Hello), _)) => hello_secrets(args),
@@ -37,15 +37,15 @@ impl<'a> RedactedArgs<'a> {
     }
 
     #[allow(clippy::len_without_is_empty)] // a command has at least its name
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.args.len()
     }
 
-    pub fn get(&self, index: usize) -> &'a [u8] {
+    pub(crate) fn get(&self, index: usize) -> &'a [u8] {
         if self.secret.binary_search(&index).is_ok() { REDACTED } else { self.args.get(index) }
     }
 
-    pub fn iter_from(&self, from: usize) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn iter_from(&self, from: usize) -> impl Iterator<Item = &'a [u8]> {
         (from..self.len()).map(|index| self.get(index))
     }
 }

@@ -10,7 +10,7 @@ use crate::types::quote::split_quoted;
 
 /// The properties that a connection announces with REPLCONF before it becomes a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplicaCapabilities {
+pub(crate) struct ReplicaCapabilities {
     /// The replica's client port, or 0 if it was not announced.
     pub listening_port: u16,
     /// The address that the replica announces.
@@ -31,7 +31,7 @@ pub struct ReplicaCapabilities {
 
 /// FAILOVER [TO host port [FORCE]] [TIMEOUT milliseconds]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FailoverRequest {
+pub(crate) struct FailoverRequest {
     pub to: Option<(String, i64)>,
     pub timeout_ms: Option<u64>,
     /// On timeout, fail over even if the replica has not caught up.
@@ -43,7 +43,7 @@ const BAD_PORT: Error = Error::text("ERR Invalid master port");
 const MAX_HOST_BYTES: usize = 255;
 
 /// Parses the arguments of REPLICAOF. Returns `None` for NO ONE.
-pub fn primary_address(args: &Args<'_>) -> Result<Option<PrimaryAddress>, Error> {
+pub(crate) fn primary_address(args: &Args<'_>) -> Result<Option<PrimaryAddress>, Error> {
     if args.is(1, "no") && args.is(2, "one") {
         return Ok(None);
     }
@@ -63,7 +63,7 @@ fn is_host(host: &str) -> bool {
 }
 
 /// Parses the arguments of FAILOVER. Returns `None` for ABORT.
-pub fn failover(args: &Args<'_>) -> Result<Option<FailoverRequest>, Error> {
+pub(crate) fn failover(args: &Args<'_>) -> Result<Option<FailoverRequest>, Error> {
     let (mut request, mut abort) = (FailoverRequest::default(), false);
     let mut i = 1;
     while i < args.len() {
@@ -93,14 +93,14 @@ const MAX_VERSION_BYTES: usize = 64;
 
 /// The reply to REPLCONF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplconfReply {
+pub(crate) enum ReplconfReply {
     Ok,
     /// No reply. Used for ACK and GETACK, which belong on replication links only.
     Nothing,
 }
 
 /// Applies the options of REPLCONF to `capabilities`. As in Redis, options before an error stay applied.
-pub fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Result<ReplconfReply, Error> {
+pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) -> Result<ReplconfReply, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::Syntax);
     }

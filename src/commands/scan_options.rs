@@ -13,13 +13,13 @@ use crate::types::numbers::parse_u64;
 const DEFAULT_COUNT: usize = 10;
 
 /// Parses the cursor at argument 2.
-pub fn cursor(args: &Args<'_>) -> Result<u64, Error> {
+pub(crate) fn cursor(args: &Args<'_>) -> Result<u64, Error> {
     parse_u64(args.get(2)).ok_or(Error::text("ERR invalid cursor"))
 }
 
 /// The data that accompanies an element's name. Each command has its own option to omit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScanPayload {
+pub(crate) enum ScanPayload {
     Nothing,
     /// HSCAN: NOVALUES.
     Value,
@@ -29,7 +29,7 @@ pub enum ScanPayload {
 
 /// The options after the cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScanOptions<'a> {
+pub(crate) struct ScanOptions<'a> {
     /// The approximate number of elements to examine, at least 1.
     pub count: usize,
     /// Whether NOVALUES or NOSCORES was given.
@@ -38,7 +38,7 @@ pub struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    pub fn parse(args: &Args<'a>, beside: ScanPayload) -> Result<ScanOptions<'a>, Error> {
+    pub(crate) fn parse(args: &Args<'a>, beside: ScanPayload) -> Result<ScanOptions<'a>, Error> {
         let mut options = ScanOptions { count: DEFAULT_COUNT, names_only: false, pattern: None };
         let mut at = 3;
         while at < args.len() {
@@ -70,13 +70,13 @@ impl<'a> ScanOptions<'a> {
 
     /// Returns whether `name` matches the pattern.
     #[inline]
-    pub fn matches(&self, name: &[u8]) -> bool {
+    pub(crate) fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, name, glob::Case::Sensitive))
     }
 }
 
 /// Collects the elements of a reply.
-pub struct ScanResults<'a> {
+pub(crate) struct ScanResults<'a> {
     bytes: &'a mut Vec<u8>,
     count: usize,
     /// The space left for the reply. The first element that exceeds it is still added; later ones are dropped.
@@ -86,7 +86,7 @@ pub struct ScanResults<'a> {
 impl ScanResults<'_> {
     /// Adds a member, field, value or score to the reply.
     #[inline]
-    pub fn push(&mut self, text: &[u8]) {
+    pub(crate) fn push(&mut self, text: &[u8]) {
         if self.bytes.len() > self.max_bytes {
             return;
         }
@@ -100,7 +100,7 @@ impl ScanResults<'_> {
 }
 
 /// Replies with the cursor that `step` returns and the elements that it pushed.
-pub fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut ScanResults<'_>) -> u64) {
+pub(crate) fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut ScanResults<'_>) -> u64) {
     with_scratch(|bytes| {
         let mut found = ScanResults { bytes, count: 0, max_bytes: out.room().unwrap_or(0) };
         let next = step(&mut found);
@@ -112,7 +112,7 @@ pub fn reply(out: &mut Writer<'_>, step: impl FnOnce(&mut ScanResults<'_>) -> u6
 }
 
 /// Replies with cursor 0 and no elements.
-pub fn reply_empty(out: &mut Writer<'_>) {
+pub(crate) fn reply_empty(out: &mut Writer<'_>) {
     reply(out, |_| 0);
 }
 

@@ -11,7 +11,7 @@ thread_local! {
 
 /// Calls `work` with an empty buffer. A nested call gets a new buffer.
 #[inline]
-pub fn with_scratch<R>(work: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+pub(crate) fn with_scratch<R>(work: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let mut buffer = SCRATCH.take();
     buffer.clear();
     let result = work(&mut buffer);

@@ -15,7 +15,7 @@ use super::Command;
 
 /// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Key,
     String,
     Integer,
@@ -29,7 +29,7 @@ pub enum Kind {
 
 impl Kind {
     /// Returns the name that COMMAND DOCS prints.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Key => "key",
             Kind::String => "string",
@@ -44,14 +44,14 @@ impl Kind {
     }
 
     /// Returns whether an argument of this type contains other arguments.
-    pub fn is_group(self) -> bool {
+    pub(crate) fn is_group(self) -> bool {
         matches!(self, Kind::OneOf | Kind::Block)
     }
 }
 
 /// Whether an argument may be repeated, and whether its token is repeated with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub(crate) enum Repeat {
     Once,
     Values,
     TokenAndValues,
@@ -59,7 +59,7 @@ pub enum Repeat {
 
 /// One argument, including its nested arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Argument {
+pub(crate) struct Argument {
     pub name: Cow<'static, str>,
     /// The text that a client hint shows for a single value.
     pub display: Cow<'static, str>,
@@ -73,7 +73,7 @@ pub struct Argument {
 }
 
 /// Returns the arguments of a command. Panics if its syntax line is malformed, which a test rules out.
-pub fn arguments(command: &Command) -> Vec<Argument> {
+pub(crate) fn arguments(command: &Command) -> Vec<Argument> {
     match Parser::new(command.syntax).line() {
         Ok(line) => Builder { command, keys: 0 }.sequence(&line),
         Err(error) => panic!("syntax of {}: {error}", command.name),

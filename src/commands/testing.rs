@@ -17,7 +17,7 @@ const DATABASES: usize = 16;
 const SEED: u64 = 0x5eed;
 
 /// A keyspace with a frozen clock.
-pub struct Node {
+pub(super) struct Node {
     pub keyspace: Keyspace,
     policy: Policy,
     pub db: usize,
@@ -34,9 +34,9 @@ pub struct Node {
 
 impl Node {
     /// Unix time of 2023-11-14, in milliseconds.
-    pub const START_MS: u64 = 1_700_000_000_000;
+    pub(super) const START_MS: u64 = 1_700_000_000_000;
 
-    pub fn new() -> Node {
+    pub(super) fn new() -> Node {
         Node {
             keyspace: Keyspace::new(0..SLOTS, DATABASES, SEED),
             policy: Policy::default(),
@@ -52,36 +52,36 @@ impl Node {
     }
 
     /// Stores an object that the commands of this harness cannot create.
-    pub fn put(&mut self, key: &str, make: impl FnOnce(&Encodings) -> Object) {
+    pub(super) fn put(&mut self, key: &str, make: impl FnOnce(&Encodings) -> Object) {
         let value = Value::Object(Box::new(make(&self.encodings)));
         let mut keys = self.keyspace.view(self.db, self.now_ms, &self.policy);
         keys.put(key.as_bytes(), DetachedValue { value, raw: false, expire_at_ms: None });
     }
 
-    pub fn set_policy(&mut self, kind: PolicyKind) {
+    pub(super) fn set_policy(&mut self, kind: PolicyKind) {
         self.policy.kind = kind;
     }
 
     /// Runs a command written as in redis-cli, including quotes and escapes. Returns the reply.
-    pub fn run(&mut self, line: &str) -> Vec<u8> {
+    pub(super) fn run(&mut self, line: &str) -> Vec<u8> {
         let words = split_quoted(line.as_bytes()).unwrap_or_else(|| panic!("quotes in {line:?}"));
         self.run_args(&words.iter().collect())
     }
 
     /// Like [`Node::run`], but returns the reply as text.
-    pub fn ask(&mut self, line: &str) -> String {
+    pub(super) fn ask(&mut self, line: &str) -> String {
         String::from_utf8_lossy(&self.run(line)).into_owned()
     }
 
     /// Runs a command and returns the number of changes it counted.
-    pub fn changes(&mut self, line: &str) -> u64 {
+    pub(super) fn changes(&mut self, line: &str) -> u64 {
         let before = self.dirty;
         self.run(line);
         self.dirty - before
     }
 
     /// Runs a command and returns the commands it adds to the write log, with words quoted where needed.
-    pub fn propagated(&mut self, line: &str) -> Vec<String> {
+    pub(super) fn propagated(&mut self, line: &str) -> Vec<String> {
         self.log_is_on = true;
         let changes = self.changes(line);
         self.log_is_on = false;
@@ -99,13 +99,13 @@ impl Node {
         }
     }
 
-    pub fn run_args(&mut self, owned: &OwnedArgs) -> Vec<u8> {
+    pub(super) fn run_args(&mut self, owned: &OwnedArgs) -> Vec<u8> {
         self.run_attached(owned).to_vec()
     }
 
     /// Runs a command and returns its reply with large values still attached. Asserts that a failing handler wrote
     /// nothing else.
-    pub fn run_attached(&mut self, owned: &OwnedArgs) -> Out {
+    pub(super) fn run_attached(&mut self, owned: &OwnedArgs) -> Out {
         let args = owned.args();
         let mut out = Out::default();
         let keys = self.keyspace.view(self.db, self.now_ms, &self.policy);

@@ -5,13 +5,13 @@ use super::{Command, Flags, Handler, Server};
 /// The flags that any command of a group has, and the flags that any of them lacks. They are checked against the node's
 /// state. The value for an empty group is never rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CombinedFlags {
+pub(crate) struct CombinedFlags {
     has: Flags,
     lacks: Flags,
 }
 
 impl CombinedFlags {
-    pub fn of(command: &Command) -> CombinedFlags {
+    pub(crate) fn of(command: &Command) -> CombinedFlags {
         let mut flags = command.flags;
         if matches!(command.handler, Handler::Server(Server::ReplicaOf)) {
             // Unlike in Redis, REPLICAOF is allowed while loading, because it is the way to abort a load that never
@@ -21,26 +21,26 @@ impl CombinedFlags {
         CombinedFlags::of_flags(flags)
     }
 
-    pub fn of_flags(flags: Flags) -> CombinedFlags {
+    pub(crate) fn of_flags(flags: Flags) -> CombinedFlags {
         CombinedFlags { has: flags, lacks: Flags(!flags.0) }
     }
 
-    pub fn and(self, other: CombinedFlags) -> CombinedFlags {
+    pub(crate) fn and(self, other: CombinedFlags) -> CombinedFlags {
         CombinedFlags { has: self.has | other.has, lacks: self.lacks | other.lacks }
     }
 
     /// Returns the flags that any of the commands has.
-    pub fn flags(self) -> Flags {
+    pub(crate) fn flags(self) -> Flags {
         self.has
     }
 
     /// Returns the flags that any of the commands lacks.
-    pub fn lacking(self) -> Flags {
+    pub(crate) fn lacking(self) -> Flags {
         self.lacks
     }
 
     /// Returns whether any of the commands may be propagated to replicas.
-    pub fn may_propagate(self) -> bool {
+    pub(crate) fn may_propagate(self) -> bool {
         self.has.has(Flags::WRITE) || self.has.has(Flags::MAY_REPLICATE)
     }
 }

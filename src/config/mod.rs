@@ -25,13 +25,13 @@ mod get_set;
 mod names;
 mod parse;
 mod paths;
-pub mod proc_title;
+pub(crate) mod proc_title;
 mod replace;
 mod rewrite;
 pub mod table;
 #[cfg(test)]
 mod tests;
-pub mod text;
+pub(crate) mod text;
 mod tls;
 mod values;
 

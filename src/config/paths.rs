@@ -5,13 +5,13 @@ use std::path::{Component, Path, PathBuf};
 use crate::types::glob::{self, Case};
 
 /// Returns whether the text contains a glob character.
-pub fn is_pattern(text: &str) -> bool {
+pub(super) fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }
 
 /// Returns the existing paths that match `pattern`, sorted. As in a shell, wildcards do not match a leading dot.
 /// Unreadable directories count as empty.
-pub fn existing(pattern: &Path) -> Vec<PathBuf> {
+pub(super) fn existing(pattern: &Path) -> Vec<PathBuf> {
     let mut found = vec![PathBuf::new()];
     for component in pattern.components() {
         found = match component {

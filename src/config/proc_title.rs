@@ -1,12 +1,12 @@
 //! Expands `proc-title-template`: `{variable}` is substituted, and `{{` is a literal brace.
 
 /// The variables that a process title may name.
-pub const VARIABLES: [&str; 7] =
+pub(crate) const VARIABLES: [&str; 7] =
     ["title", "listen-addr", "server-mode", "port", "tls-port", "unixsocket", "config-file"];
 
 /// Replaces each variable in `template` with the result of `value`. Returns `None` if the template is malformed or
 /// `value` does not know a variable.
-pub fn expand(template: &str, value: impl Fn(&str) -> Option<String>) -> Option<String> {
+pub(crate) fn expand(template: &str, value: impl Fn(&str) -> Option<String>) -> Option<String> {
     let mut text = String::new();
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('{') {
@@ -25,7 +25,7 @@ pub fn expand(template: &str, value: impl Fn(&str) -> Option<String>) -> Option<
 }
 
 /// Returns whether `template` is well formed and uses only known variables.
-pub fn is_valid(template: &str) -> bool {
+pub(crate) fn is_valid(template: &str) -> bool {
     expand(template, |name| VARIABLES.contains(&name).then(String::new)).is_some()
 }
 

@@ -12,7 +12,7 @@ const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 const HASH_DIGITS: usize = 64;
 
 /// Splits a file into lines, without their line ends. The error says why the file is not readable text.
-pub fn lines(file: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
+pub(crate) fn lines(file: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     let text = match file {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err("it is encoded in UTF-32; save it as UTF-8"),
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => from_utf16(file, u16::from_le_bytes)?,
@@ -79,7 +79,7 @@ fn unquoted(line: &[u8]) -> Vec<u8> {
 }
 
 /// Explains the likely cause if a line was refused because of the way it was typed or saved.
-pub fn likely_cause(line: &[u8]) -> Option<String> {
+pub(crate) fn likely_cause(line: &[u8]) -> Option<String> {
     let is_comment = |word: &[u8]| word.strip_prefix(b"#").is_some_and(|rest| rest.len() != HASH_DIGITS);
     if unquoted(line).split(u8::is_ascii_whitespace).any(is_comment) {
         return Some("A comment cannot follow a directive: move it to a line of its own.".to_owned());
@@ -88,7 +88,7 @@ pub fn likely_cause(line: &[u8]) -> Option<String> {
 }
 
 /// Describes the first character outside quotes that is invisible or that only looks like a space, a quote or a dash.
-pub fn misleading_character(line: &[u8]) -> Option<String> {
+pub(crate) fn misleading_character(line: &[u8]) -> Option<String> {
     let line = unquoted(line);
     // A byte that is not UTF-8 is read as Latin-1, where the no-break space is a single byte.
     let mut characters = line

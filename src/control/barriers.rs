@@ -15,7 +15,7 @@ use crate::shard::{Hold, Message, ShardIo};
 type AfterBarrier = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, u64)>;
 
 #[derive(Default)]
-pub struct Barriers {
+pub(crate) struct Barriers {
     /// Barriers that have not started yet.
     queued: VecDeque<(BarrierWork, AfterBarrier)>,
     /// The continuation of the barrier in progress.
@@ -24,23 +24,23 @@ pub struct Barriers {
 
 impl Barriers {
     /// Runs `work` on all shards at one logical moment, then calls `after` with the number of the first batch after it.
-    pub fn request(&mut self, io: &mut ShardIo, work: BarrierWork, after: AfterBarrier) {
+    pub(crate) fn request(&mut self, io: &mut ShardIo, work: BarrierWork, after: AfterBarrier) {
         self.queued.push_back((work, after));
         self.start_next(io);
     }
 
     /// Ends a write pause. This takes a barrier, because the barrier that pauses writers may still be queued.
-    pub fn resume_writes(&mut self, io: &mut ShardIo, why: Hold) {
+    pub(crate) fn resume_writes(&mut self, io: &mut ShardIo, why: Hold) {
         self.request(io, BarrierWork::HoldWrites { why, hold: false }, Box::new(|_, _, _| ()));
     }
 
     /// Ends the barrier in progress and returns its continuation. Run it, then call [`Self::start_next`].
-    pub fn finish(&mut self) -> Option<AfterBarrier> {
+    pub(crate) fn finish(&mut self) -> Option<AfterBarrier> {
         self.running.take()
     }
 
     /// Starts the oldest queued barrier, unless a barrier is in progress.
-    pub fn start_next(&mut self, io: &mut ShardIo) {
+    pub(crate) fn start_next(&mut self, io: &mut ShardIo) {
         if self.running.is_none()
             && let Some((work, after)) = self.queued.pop_front()
         {

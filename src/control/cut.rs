@@ -17,7 +17,7 @@ use crate::shard::orders::CutStats;
 use crate::snapshot::{SnapshotFormat, SnapshotHeader};
 
 /// The snapshot to start.
-pub struct CutRequest {
+pub(super) struct CutRequest {
     pub id: u64,
     pub format: SnapshotFormat,
     /// The shards log writes from the cut on.
@@ -25,7 +25,7 @@ pub struct CutRequest {
 }
 
 /// The position of a snapshot's cut, and metadata about the data set at that point.
-pub struct Cut {
+pub(super) struct Cut {
     pub at: CutAt,
     pub header: SnapshotHeader,
     /// The number of changes to the data since the process started.

@@ -20,7 +20,7 @@
 mod barriers;
 pub mod cluster;
 mod cut;
-pub mod persistence;
+pub(crate) mod persistence;
 pub mod replication;
 mod requests;
 mod roles;
@@ -59,13 +59,13 @@ const SIGNALS: u32 = 0;
 const TIMER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What every part may read.
-pub struct Env {
+pub(crate) struct Env {
     shared: Arc<Shared>,
     config: Arc<Config>,
     commands: Arc<Commands>,
 }
 
-pub struct ControlExecutor {
+pub(crate) struct ControlExecutor {
     env: Env,
     barriers: Barriers,
     roles: Roles,
@@ -84,7 +84,7 @@ pub struct ControlExecutor {
 }
 
 /// Starts the control executor's periodic task. Call it once the executor is set up.
-pub fn start(core: &Rc<Core<ControlExecutor>>) {
+pub(crate) fn start(core: &Rc<Core<ControlExecutor>>) {
     core.tasks.spawn(run_timer(core.clone()));
 }
 
@@ -96,7 +96,7 @@ async fn run_timer(core: Rc<Core<ControlExecutor>>) {
 }
 
 impl ControlExecutor {
-    pub fn new(
+    pub(crate) fn new(
         io: &mut ShardIo,
         signals: Signals,
         shared: Arc<Shared>,

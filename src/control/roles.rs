@@ -21,7 +21,7 @@ use crate::shard::mesh::tasks::Answer;
 type RoleChange = (Option<PrimaryAddress>, Answer<Option<bool>>);
 
 #[derive(Default)]
-pub struct Roles {
+pub(super) struct Roles {
     /// Role changes queued after the one in progress; `None` if none is in progress.
     queued: Option<VecDeque<RoleChange>>,
     /// The primary to follow once the node's own stream has ended.
@@ -30,21 +30,21 @@ pub struct Roles {
 
 impl Roles {
     /// Returns the primary that the node follows or is about to follow.
-    pub fn target<'a>(&'a self, replica: &'a ReplicaSide) -> Option<&'a PrimaryAddress> {
+    pub(super) fn target<'a>(&'a self, replica: &'a ReplicaSide) -> Option<&'a PrimaryAddress> {
         replica.target().or(self.next_target.as_ref())
     }
 
     /// Whether the node follows a primary or is about to.
-    pub fn is_replica(&self, replica: &ReplicaSide) -> bool {
+    pub(super) fn is_replica(&self, replica: &ReplicaSide) -> bool {
         self.target(replica).is_some()
     }
 
-    pub fn is_changing(&self) -> bool {
+    pub(super) fn is_changing(&self) -> bool {
         self.queued.is_some()
     }
 
     /// Makes role changes wait until [`ControlExecutor::end_change`].
-    pub fn defer_changes(&mut self) {
+    pub(super) fn defer_changes(&mut self) {
         self.queued = Some(VecDeque::new());
     }
 }

@@ -1,4 +1,5 @@
-//! Graceful shutdown, as in Redis 7.0 and later: pause writers, let replicas catch up, write the files, then exit.
+//! Graceful shutdown on SIGTERM, SIGINT or SHUTDOWN, as in Redis 7.0 and later: pause writers, let replicas catch up,
+//! write the files, then exit.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ use crate::shard::{Hold, Message, ShardIo};
 
 /// The shutdown in progress, if any.
 #[derive(Default)]
-pub struct ShutdownState {
+pub(super) struct ShutdownState {
     pending: Option<PendingShutdown>,
     /// The number of shutdowns started so far.
     count: u64,
@@ -46,12 +47,12 @@ struct PendingShutdown {
 }
 
 impl ShutdownState {
-    pub fn is_pending(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
 
     /// Whether the next completed snapshot is the final one.
-    pub fn awaits_final_snapshot(&self) -> bool {
+    pub(super) fn awaits_final_snapshot(&self) -> bool {
         self.pending.as_ref().is_some_and(|ending| ending.saves)
     }
 
@@ -62,7 +63,7 @@ impl ShutdownState {
     }
 
     /// Ends the wait for the node's slots to be handed over. Returns whether a shutdown was waiting for that.
-    pub fn end_hand_over(&mut self) -> bool {
+    pub(super) fn end_hand_over(&mut self) -> bool {
         self.pending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over))
     }
 
@@ -88,13 +89,13 @@ impl ShutdownState {
 
     /// Whether the stream has every write made before writers were stopped. The barrier's confirmation can overtake
     /// another shard's last batch.
-    pub fn has_last_writes(&self, stream: &Stream) -> bool {
+    pub(super) fn has_last_writes(&self, stream: &Stream) -> bool {
         let stopped_at = self.pending.as_ref().and_then(|ending| ending.stopped_at);
         stopped_at.is_some_and(|number| stream.next_number() >= number)
     }
 
     /// Returns how much longer a shutdown may wait for replicas.
-    pub fn time_left(&self) -> Option<Duration> {
+    pub(super) fn time_left(&self) -> Option<Duration> {
         self.pending.as_ref().map(|ending| ending.deadline.saturating_duration_since(Instant::now()))
     }
 }
@@ -114,7 +115,7 @@ impl ControlExecutor {
 
     /// Shuts down once the replicas have caught up or `shutdown-timeout` has passed, and the files are written.
     /// `answer` is sent only if the shutdown is aborted.
-    pub fn shut_down(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
+    pub(crate) fn shut_down(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
         if how.saves == Some(false) && self.env.shared.busy_scripts.load(Ordering::Relaxed) > 0 {
             return self.shut_down_during_script(io, how, answer);
         }
@@ -264,7 +265,7 @@ impl ControlExecutor {
     }
 
     /// SHUTDOWN ABORT. Returns whether there was a shutdown to abort.
-    pub fn abort_shutdown(&mut self, io: &mut ShardIo) -> bool {
+    pub(crate) fn abort_shutdown(&mut self, io: &mut ShardIo) -> bool {
         let Some(PendingShutdown { wait, answers, holds_stream, .. }) = self.shutdown.pending.take() else {
             return false;
         };

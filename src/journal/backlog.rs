@@ -22,7 +22,7 @@ const MIN_BLOCK_BYTES: usize = 16 << 10;
 const MAX_BLOCK_BYTES: usize = 64 << 10;
 
 /// `repl-backlog-size` is at least this (Redis's `CONFIG_REPL_BACKLOG_MIN_SIZE`).
-pub const MIN_SIZE: u64 = 16 << 10;
+pub(crate) const MIN_SIZE: u64 = 16 << 10;
 
 struct Block {
     start: u64,

@@ -1,5 +1,7 @@
 //! Replication IDs and offsets, as PSYNC (version 2) compares them.
 //!
+//! [`History::can_continue`] decides between a partial and a full resync.
+//!
 //! A history is a byte stream with an ID. A node has one current history. After a promotion it also remembers the ID of
 //! its former primary, and the offset up to which the two histories are equal. After `n` bytes the offset is `n`, and
 //! the next byte has number `n + 1`; PSYNC requests a byte by its number.
@@ -11,13 +13,13 @@
 //! Knows nothing about the bytes themselves.
 
 /// The number of hex digits in an ID.
-pub const ID_LEN: usize = 40;
+pub(crate) const ID_LEN: usize = 40;
 
 /// The highest offset accepted from a file. It is far from overflowing, even as PSYNC's signed number.
-pub const MAX_OFFSET: u64 = 1 << 62;
+pub(crate) const MAX_OFFSET: u64 = 1 << 62;
 
 /// The placeholder that INFO shows when there is no second ID.
-pub const NO_ID: &str = "0000000000000000000000000000000000000000";
+pub(crate) const NO_ID: &str = "0000000000000000000000000000000000000000";
 
 /// The history of this node's data.
 #[derive(Clone, Debug, PartialEq, Eq)]

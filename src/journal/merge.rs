@@ -18,7 +18,7 @@ const MAX_AHEAD: u64 = 1 << 22;
 
 /// Puts batches into the order of their numbers.
 #[derive(Debug, Default)]
-pub struct Merge {
+pub(crate) struct Merge {
     /// The next number to come out, which is the number of `waiting[0]`.
     next: u64,
     /// Indexed by the distance to `next`; a gap is `None`. The last element is always `Some`.
@@ -28,11 +28,11 @@ pub struct Merge {
 
 impl Merge {
     /// Returns the next number to come out. All earlier batches have been popped.
-    pub fn next_number(&self) -> u64 {
+    pub(crate) fn next_number(&self) -> u64 {
         self.next
     }
 
-    pub fn push(&mut self, batch: Box<LogBatch>) {
+    pub(crate) fn push(&mut self, batch: Box<LogBatch>) {
         let number = batch.number;
         assert!(number >= self.next, "log batch {number} came after batch {} was merged", self.next);
         let ahead = number - self.next;
@@ -46,7 +46,7 @@ impl Merge {
     }
 
     /// Returns the next batch in order, if it has arrived.
-    pub fn pop(&mut self) -> Option<Box<LogBatch>> {
+    pub(crate) fn pop(&mut self) -> Option<Box<LogBatch>> {
         let batch = self.waiting.front_mut()?.take()?;
         self.waiting.pop_front();
         self.next += 1;
@@ -54,7 +54,8 @@ impl Merge {
     }
 
     /// Counts the batches that are waiting for a predecessor.
-    pub fn waiting(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.iter().flatten().count()
     }
 }

@@ -7,8 +7,8 @@
 //!
 //! Knows nothing about the readers.
 
-pub mod backlog;
-pub mod history;
+pub(crate) mod backlog;
+pub(crate) mod history;
 pub mod log;
-pub mod merge;
-pub mod stream;
+pub(crate) mod merge;
+pub(crate) mod stream;

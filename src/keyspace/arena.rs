@@ -7,7 +7,7 @@
 //! - A chunk with a free cell is in `open` exactly once, unless it was truncated from the end.
 
 /// Cells per chunk.
-pub const CHUNK_CELLS: usize = 256;
+pub(super) const CHUNK_CELLS: usize = 256;
 const WORDS: usize = CHUNK_CELLS / u64::BITS as usize;
 
 #[derive(Debug)]
@@ -31,35 +31,35 @@ impl<T> Chunk<T> {
 }
 
 #[derive(Debug)]
-pub struct Arena<T> {
+pub(super) struct Arena<T> {
     chunks: Vec<Chunk<T>>,
     open: Vec<u32>,
     len: usize,
 }
 
 impl<T: Default> Arena<T> {
-    pub const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self { chunks: Vec::new(), open: Vec::new(), len: 0 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
     #[inline]
-    pub fn get(&self, number: u32) -> &T {
+    pub(super) fn get(&self, number: u32) -> &T {
         let number = number as usize;
         &self.chunks[number / CHUNK_CELLS].cells[number % CHUNK_CELLS]
     }
 
     #[inline]
-    pub fn get_mut(&mut self, number: u32) -> &mut T {
+    pub(super) fn get_mut(&mut self, number: u32) -> &mut T {
         let number = number as usize;
         &mut self.chunks[number / CHUNK_CELLS].cells[number % CHUNK_CELLS]
     }
 
     /// Borrows two distinct cells mutably.
-    pub fn pair_mut(&mut self, a: u32, b: u32) -> (&mut T, &mut T) {
+    pub(super) fn pair_mut(&mut self, a: u32, b: u32) -> (&mut T, &mut T) {
         let place = |number: u32| (number as usize / CHUNK_CELLS, number as usize % CHUNK_CELLS);
         let ((chunk_a, cell_a), (chunk_b, cell_b)) = (place(a), place(b));
         let disjoint = "two different cells";
@@ -72,7 +72,7 @@ impl<T: Default> Arena<T> {
         }
     }
 
-    pub fn insert(&mut self, cell: T) -> u32 {
+    pub(super) fn insert(&mut self, cell: T) -> u32 {
         let chunk_number = self.open_chunk();
         let chunk = &mut self.chunks[chunk_number];
         let Some(place) = chunk.first_free() else { unreachable!("an open chunk has a free cell") };
@@ -102,7 +102,7 @@ impl<T: Default> Arena<T> {
         self.chunks.len() - 1
     }
 
-    pub fn remove(&mut self, number: u32) -> T {
+    pub(super) fn remove(&mut self, number: u32) -> T {
         let (chunk_number, place) = (number as usize / CHUNK_CELLS, number as usize % CHUNK_CELLS);
         let chunk = &mut self.chunks[chunk_number];
         debug_assert!(chunk.used[place / 64] & 1 << (place % 64) != 0);
@@ -129,7 +129,7 @@ impl<T: Default> Arena<T> {
     }
 
     /// Maps a random number to a used cell, nearly uniformly. Returns `None` if the number hits an empty chunk.
-    pub fn pick(&self, random: u64) -> Option<u32> {
+    pub(super) fn pick(&self, random: u64) -> Option<u32> {
         let chunk_number = ((u128::from(random) * self.chunks.len() as u128) >> 64) as usize;
         let chunk = self.chunks.get(chunk_number)?;
         let start = random as usize % chunk.cells.len().max(1);
@@ -139,12 +139,12 @@ impl<T: Default> Arena<T> {
     }
 
     /// Returns the cells of a chunk. Unused cells hold the default value.
-    pub fn cells(&self, chunk: usize) -> &[T] {
+    pub(super) fn cells(&self, chunk: usize) -> &[T] {
         self.chunks.get(chunk).map_or(&[], |chunk| &chunk.cells)
     }
 
     /// Removes any cell, used or not. Only for tearing the arena down.
-    pub fn pop(&mut self) -> Option<T> {
+    pub(super) fn pop(&mut self) -> Option<T> {
         loop {
             let last = self.chunks.last_mut()?;
             if let Some(cell) = last.cells.pop() {
@@ -155,7 +155,7 @@ impl<T: Default> Arena<T> {
     }
 
     /// Returns the bytes allocated by the arena itself, excluding memory owned by the cells.
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         let cells: usize = self.chunks.iter().map(|chunk| chunk.cells.capacity() * size_of::<T>()).sum();
         cells + self.chunks.capacity() * size_of::<Chunk<T>>() + self.open.capacity() * size_of::<u32>()
     }

@@ -26,16 +26,16 @@ struct Claim {
 
 /// The keys currently borrowed from other shards, whether or not they exist.
 #[derive(Debug, Default)]
-pub struct Claims(HashMap<KeyId, Claim>);
+pub(super) struct Claims(HashMap<KeyId, Claim>);
 
 impl Claims {
-    pub fn add(&mut self, db: usize, hash: KeyHash, changes: bool) {
+    pub(super) fn add(&mut self, db: usize, hash: KeyHash, changes: bool) {
         let claim = self.0.entry((db, hash.hash)).or_default();
         claim.holders += 1;
         claim.changes |= changes;
     }
 
-    pub fn remove(&mut self, db: usize, hash: KeyHash) {
+    pub(super) fn remove(&mut self, db: usize, hash: KeyHash) {
         let name = (db, hash.hash);
         if let Some(claim) = self.0.get_mut(&name) {
             claim.holders -= 1;
@@ -45,18 +45,18 @@ impl Claims {
         }
     }
 
-    pub fn has(&self, db: usize, hash: KeyHash) -> bool {
+    pub(super) fn has(&self, db: usize, hash: KeyHash) -> bool {
         self.0.contains_key(&(db, hash.hash))
     }
 
-    pub fn may_change(&self, db: usize, hash: KeyHash) -> bool {
+    pub(super) fn may_change(&self, db: usize, hash: KeyHash) -> bool {
         self.0.get(&(db, hash.hash)).is_some_and(|claim| claim.changes)
     }
 }
 
 /// Scratch space for a command's accesses to keys that it may not touch.
 #[derive(Debug)]
-pub struct Strays {
+pub(super) struct Strays {
     names: HashSet<KeyId>,
     space: Keyspace,
 }

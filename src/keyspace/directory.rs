@@ -28,7 +28,7 @@ use super::arena::Arena;
 use crate::types::extendible::directory_index;
 
 /// The root doubles only while it has at most 2^(`ROOT_BITS` - 1) children, so it grows to 64 KiB.
-pub const ROOT_BITS: u8 = 14;
+pub(super) const ROOT_BITS: u8 = 14;
 /// Maximum bits of the root, however narrow the range in use. This caps the root at 1 MiB if the range later widens.
 const MAX_ROOT_BITS: u8 = 18;
 /// Maximum bits of a level below the root: 16 KiB of children.
@@ -109,7 +109,7 @@ struct Location {
 
 /// The buddy of a segment: its candidate for a merge.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Neighbour {
+pub(super) enum Neighbour {
     /// The segment covers all positions and has no buddy.
     None,
     /// A segment in the buddy range, of equal or greater depth.
@@ -119,7 +119,7 @@ pub enum Neighbour {
 }
 
 #[derive(Debug)]
-pub struct Directory {
+pub(super) struct Directory {
     root: Level,
     levels: Arena<Level>,
     /// The first and the last position in use.
@@ -129,21 +129,21 @@ pub struct Directory {
 
 impl Directory {
     /// Creates a directory with one segment of depth 0 that covers `first..=last`.
-    pub fn new(segment: u32, first: u64, last: u64) -> Self {
+    pub(super) fn new(segment: u32, first: u64, last: u64) -> Self {
         Self { root: Level::leaf(segment, 0), levels: Arena::new(), first, last }
     }
 
-    pub fn first(&self) -> u64 {
+    pub(super) fn first(&self) -> u64 {
         self.first
     }
 
-    pub fn last(&self) -> u64 {
+    pub(super) fn last(&self) -> u64 {
         self.last
     }
 
     /// Returns the segment that covers `position`, which must be in use.
     #[inline]
-    pub fn find(&self, position: u64) -> u32 {
+    pub(super) fn find(&self, position: u64) -> u32 {
         let mut child = self.root.children[self.root.index(position)];
         while child & DIRECTORY_BIT != 0 {
             let level = self.levels.get(child & !DIRECTORY_BIT);
@@ -196,7 +196,7 @@ impl Directory {
 
     /// Splits the segment at `position`: its positions that have `bit` set go to segment `upper`. `bit` counts from the
     /// most significant bit, and is the first bit in which the segment's positions differ.
-    pub fn split(&mut self, position: u64, bit: u8, upper: u32) {
+    pub(super) fn split(&mut self, position: u64, bit: u8, upper: u32) {
         let spot = self.locate(position);
         let mut number = spot.level;
         while self.level(number).resolved_bits() <= bit {
@@ -226,7 +226,7 @@ impl Directory {
 
     /// Returns the depth, at most `depth`, that a segment at `position` needs: the greatest one whose buddy range is in
     /// use.
-    pub fn least_depth(&self, position: u64, depth: u8) -> u8 {
+    pub(super) fn least_depth(&self, position: u64, depth: u8) -> u8 {
         let is_needed = |depth: &u8| {
             let (other, free) = (position ^ 1 << (64 - depth), u64::MAX.checked_shr((*depth).into()).unwrap_or(0));
             other & !free <= self.last && other | free >= self.first
@@ -235,7 +235,7 @@ impl Directory {
     }
 
     /// Returns the merge candidate for the segment of the given depth at `position`.
-    pub fn neighbour(&mut self, position: u64, depth: u8) -> Neighbour {
+    pub(super) fn neighbour(&mut self, position: u64, depth: u8) -> Neighbour {
         self.collapse_single_segment_level(position, depth);
         if depth == 0 {
             return Neighbour::None;
@@ -267,7 +267,7 @@ impl Directory {
 
     /// Points all children of two merged buddies to `merged`. Both had depth `before`, which is above 0, and the result
     /// has depth `depth`.
-    pub fn merge(&mut self, position: u64, before: u8, depth: u8, merged: u32) {
+    pub(super) fn merge(&mut self, position: u64, before: u8, depth: u8, merged: u32) {
         let number = self.locate(position).level;
         let level = self.level_mut(number);
         let span = level.span(position, depth);
@@ -281,7 +281,7 @@ impl Directory {
     // Changing the range of positions in use
 
     /// Shrinks the range of positions in use. Returns the segments that fall entirely outside it.
-    pub fn narrow(&mut self, first: u64, last: u64) -> Vec<u32> {
+    pub(super) fn narrow(&mut self, first: u64, last: u64) -> Vec<u32> {
         (self.first, self.last) = (first, last);
         let (places, start) = (self.places(self.root.bits), self.root.start);
         let (below, rest) = self.root.children.split_at(places.start - start);
@@ -304,26 +304,26 @@ impl Directory {
     }
 
     /// Extends the range of positions in use. The caller must cover the new positions with [`Directory::put`].
-    pub fn widen(&mut self, first: u64, last: u64) {
+    pub(super) fn widen(&mut self, first: u64, last: u64) {
         (self.first, self.last) = (first, last);
         let places = self.places(self.root.bits);
         self.root.reshape(self.root.bits, places);
     }
 
     /// Installs a segment of the given depth at positions that had none.
-    pub fn put(&mut self, position: u64, depth: u8, segment: u32) {
+    pub(super) fn put(&mut self, position: u64, depth: u8, segment: u32) {
         let span = self.root.span(position, depth);
         self.root.children[span].fill(segment);
     }
 
     /// Must be called after the range of positions in use has changed.
-    pub fn finish_range_change(&mut self) {
+    pub(super) fn finish_range_change(&mut self) {
         self.root.count_deepest();
         self.halve_while_possible(ROOT);
     }
 
     /// Returns the bytes allocated by all levels.
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         // Levels below the root have few children relative to their segments, so only their arena cells are counted.
         self.root.children.capacity() * size_of::<u32>() + self.levels.heap_bytes()
     }

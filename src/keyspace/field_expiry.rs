@@ -42,23 +42,23 @@ impl Default for FieldExpiries {
 }
 
 impl FieldExpiries {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.expiries.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.expiries.is_empty()
     }
 
     /// Returns whether any field may have expired by `now_ms`.
     #[inline]
-    pub fn any_due(&self, now_ms: u64) -> bool {
+    pub(super) fn any_due(&self, now_ms: u64) -> bool {
         is_due(self.earliest_ms, now_ms)
     }
 
     /// Updates the index after the earliest field expiry of a hash has changed.
     #[inline]
-    pub fn note(&mut self, hash: KeyHash, before: Option<u64>, after: Option<u64>) {
+    pub(super) fn note(&mut self, hash: KeyHash, before: Option<u64>, after: Option<u64>) {
         if before != after {
             self.replace(hash, before, after);
         }
@@ -86,7 +86,7 @@ impl FieldExpiries {
     }
 
     /// Frees up to `budget` index entries of a discarded table. Returns whether any may remain.
-    pub fn drop_some(&mut self, budget: usize) -> bool {
+    pub(super) fn drop_some(&mut self, budget: usize) -> bool {
         (0..budget).all(|_| self.expiries.pop_first().is_some())
     }
 }

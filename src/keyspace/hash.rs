@@ -6,9 +6,9 @@ use crate::slots::{self, SLOT_BITS};
 pub use crate::types::rng::Rng;
 
 /// Number of hash bits in an entry's tag. The position uses the other bits, so tag and position are independent.
-pub const TAG_BITS: u32 = 14;
+pub(super) const TAG_BITS: u32 = 14;
 /// Number of position bits below the slot bits.
-pub const BELOW_SLOT_BITS: u32 = u64::BITS - SLOT_BITS;
+pub(super) const BELOW_SLOT_BITS: u32 = u64::BITS - SLOT_BITS;
 
 /// A key's slot and hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

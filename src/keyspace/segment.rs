@@ -21,10 +21,10 @@ use super::prefetch;
 use crate::types::extendible::{MAX_SEGMENT_LEN, STEP, capacity_for, matches, should_shrink};
 
 /// The timestamp that stands for "no expiry".
-pub const NEVER: u64 = u64::MAX;
+pub(super) const NEVER: u64 = u64::MAX;
 
 #[derive(Debug)]
-pub struct Segment {
+pub(super) struct Segment {
     entries: Vec<Entry>,
     fingerprints: Vec<u8>,
     pub earliest_ms: u64,
@@ -55,7 +55,7 @@ impl Default for Segment {
 /// Returns an expiry's contribution to the sums used for the average TTL. It is capped at about 140,000 years so that a
 /// segment's sum fits in 64 bits.
 #[inline]
-pub fn capped_expiry(at_ms: u64) -> u64 {
+pub(super) fn capped_expiry(at_ms: u64) -> u64 {
     at_ms.min(1 << 52)
 }
 
@@ -65,33 +65,33 @@ fn fingerprint(tag: u16) -> u8 {
 }
 
 impl Segment {
-    pub fn of_depth(depth: u8) -> Segment {
+    pub(super) fn of_depth(depth: u8) -> Segment {
         Segment { depth, ..Segment::default() }
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
     #[inline]
-    pub fn volatile(&self) -> usize {
+    pub(super) fn volatile(&self) -> usize {
         self.volatile as usize
     }
 
-    pub fn expiry_sum_ms(&self) -> u64 {
+    pub(super) fn expiry_sum_ms(&self) -> u64 {
         self.expiry_sum_ms
     }
 
     /// Returns the bucket that holds `key`.
     #[inline]
-    pub fn find(&self, tag: u16, key: &[u8]) -> Option<usize> {
+    pub(super) fn find(&self, tag: u16, key: &[u8]) -> Option<usize> {
         self.find_by(tag, |entry| entry.key() == key)
     }
 
     /// Returns the bucket of the first entry that has this tag and satisfies `accept`.
     #[inline]
-    pub fn find_by(&self, tag: u16, mut accept: impl FnMut(&Entry) -> bool) -> Option<usize> {
+    pub(super) fn find_by(&self, tag: u16, mut accept: impl FnMut(&Entry) -> bool) -> Option<usize> {
         self.find_fingerprint(tag, |bucket| {
             let entry = &self.entries[bucket];
             entry.tag() == tag && accept(entry)
@@ -132,7 +132,7 @@ impl Segment {
 
     /// Prefetches the fingerprints.
     #[inline]
-    pub fn prefetch_fingerprints(&self) {
+    pub(super) fn prefetch_fingerprints(&self) {
         prefetch::line(self.fingerprints.as_ptr());
         prefetch::line(self.fingerprints.as_ptr().wrapping_add(64));
     }
@@ -140,7 +140,7 @@ impl Segment {
     /// Prefetches the pointers of all entries with the tag's fingerprint. For one key in seven, the first match is a
     /// false positive.
     #[inline]
-    pub fn prefetch_pointers(&self, tag: u16) {
+    pub(super) fn prefetch_pointers(&self, tag: u16) {
         self.find_fingerprint(tag, |bucket| {
             prefetch::line(self.entries.as_ptr().wrapping_add(bucket));
             false
@@ -149,7 +149,7 @@ impl Segment {
 
     /// Prefetches the first entry with this tag.
     #[inline]
-    pub fn prefetch_entry(&self, tag: u16) {
+    pub(super) fn prefetch_entry(&self, tag: u16) {
         self.find_by(tag, |entry| {
             entry.prefetch();
             true
@@ -157,31 +157,31 @@ impl Segment {
     }
 
     #[inline]
-    pub fn get(&self, bucket: usize) -> Option<&Entry> {
+    pub(super) fn get(&self, bucket: usize) -> Option<&Entry> {
         self.entries.get(bucket)
     }
 
     #[inline]
-    pub fn get_mut(&mut self, bucket: usize) -> Option<&mut Entry> {
+    pub(super) fn get_mut(&mut self, bucket: usize) -> Option<&mut Entry> {
         self.entries.get_mut(bucket)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Entry> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter()
     }
 
-    pub fn into_entries(self) -> Vec<Entry> {
+    pub(super) fn into_entries(self) -> Vec<Entry> {
         self.entries
     }
 
     /// Iterates mutably. The caller must not change keys or expiries.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
         self.entries.iter_mut()
     }
 
     /// Inserts an entry whose key is absent, and returns its bucket.
     #[inline]
-    pub fn insert(&mut self, entry: Entry) -> usize {
+    pub(super) fn insert(&mut self, entry: Entry) -> usize {
         if self.entries.len() == self.entries.capacity() {
             self.resize(self.entries.len() + 1);
         }
@@ -211,7 +211,7 @@ impl Segment {
 
     /// Removes the entry in a bucket. The last entry moves into the gap, and the others stay in place.
     #[inline]
-    pub fn take(&mut self, bucket: usize) -> Option<Entry> {
+    pub(super) fn take(&mut self, bucket: usize) -> Option<Entry> {
         if bucket >= self.len() {
             return None;
         }
@@ -225,7 +225,7 @@ impl Segment {
 
     /// Updates the statistics for an entry that gained an expiry.
     #[inline]
-    pub fn note_expiry(&mut self, at_ms: u64) {
+    pub(super) fn note_expiry(&mut self, at_ms: u64) {
         self.volatile += 1;
         self.expiry_sum_ms += capped_expiry(at_ms);
         self.earliest_ms = self.earliest_ms.min(at_ms);
@@ -233,7 +233,7 @@ impl Segment {
 
     /// Updates the statistics for an entry that lost its expiry. `earliest_ms` remains a valid lower bound.
     #[inline]
-    pub fn forget_expiry(&mut self, at_ms: u64) {
+    pub(super) fn forget_expiry(&mut self, at_ms: u64) {
         self.expiry_sum_ms -= capped_expiry(at_ms);
         self.volatile -= 1;
         if self.volatile == 0 {
@@ -242,13 +242,13 @@ impl Segment {
     }
 
     /// Makes `earliest_ms` exact.
-    pub fn tighten_earliest(&mut self) {
+    pub(super) fn tighten_earliest(&mut self) {
         self.earliest_ms = self.entries.iter().filter_map(Entry::expire_at_ms).min().unwrap_or(NEVER);
     }
 
     /// Releases spare capacity, if there is enough of it.
     #[inline]
-    pub fn shrink(&mut self) {
+    pub(super) fn shrink(&mut self) {
         if should_shrink(self.len(), self.entries.capacity()) {
             self.resize(self.len());
         }
@@ -256,13 +256,13 @@ impl Segment {
 
     /// Returns a mask of the position bits that can differ between the segment's entries.
     #[inline]
-    pub fn free_bits(&self) -> u64 {
+    pub(super) fn free_bits(&self) -> u64 {
         u64::MAX.checked_shr(self.depth.into()).unwrap_or(0)
     }
 
     /// Moves the entries whose position has `bit` set into a new segment. `bit` counts from the most significant bit,
     /// and is the first bit that the entries need not share.
-    pub fn split(&mut self, hasher: &Hasher, bit: u8) -> Segment {
+    pub(super) fn split(&mut self, hasher: &Hasher, bit: u8) -> Segment {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN && bit >= self.depth);
         self.entries.iter().for_each(Entry::prefetch);
         let mut upper_half = 0u128;
@@ -293,7 +293,7 @@ impl Segment {
     }
 
     /// Absorbs all entries of a neighbouring segment. The caller sets the new depth.
-    pub fn merge(&mut self, other: Segment) {
+    pub(super) fn merge(&mut self, other: Segment) {
         let together = self.len() + other.len();
         if together > self.entries.capacity() {
             self.resize(together);
@@ -306,7 +306,7 @@ impl Segment {
     }
 
     /// Returns the size of the two arrays in bytes, excluding the entries' allocations.
-    pub fn table_bytes(&self) -> usize {
+    pub(super) fn table_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<Entry>() + self.fingerprints.capacity()
     }
 }

@@ -12,13 +12,13 @@ use crate::base::sys;
 
 /// The peer and local addresses of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
 }
 
 /// Returns the addresses of a connected socket. Both are `None` for a UNIX socket.
-pub fn endpoints(fd: &impl AsFd) -> Endpoints {
+pub(crate) fn endpoints(fd: &impl AsFd) -> Endpoints {
     let socket = SockRef::from(fd);
     Endpoints {
         peer: socket.peer_addr().ok().and_then(|address| address.as_socket()),
@@ -31,7 +31,7 @@ const MAX_KEEPALIVE: Duration = Duration::from_secs(32767);
 
 /// Sets `TCP_NODELAY`, and keepalive probes after `keepalive` of idle time (zero disables them). The connection works
 /// without these options, so failures are only logged.
-pub fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
+pub(crate) fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
     let socket = SockRef::from(fd);
     if let Err(error) = socket.set_tcp_nodelay(true) {
         debug!("TCP_NODELAY: {error}");
@@ -48,23 +48,23 @@ pub fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
 }
 
 /// Clears `TCP_NODELAY`, so that the kernel may delay small packets.
-pub fn allow_delay(fd: &impl AsFd) -> io::Result<()> {
+pub(crate) fn allow_delay(fd: &impl AsFd) -> io::Result<()> {
     SockRef::from(fd).set_tcp_nodelay(false)
 }
 
 /// Returns, for each connection, whether the peer has closed or reset it, even if unread data remains. Uses one system
 /// call.
-pub fn hung_up(fds: &[RawFd]) -> Vec<bool> {
+pub(crate) fn hung_up(fds: &[RawFd]) -> Vec<bool> {
     sys::poll_now(fds, libc::POLLRDHUP | libc::POLLHUP | libc::POLLERR)
 }
 
 /// Returns whether sending to the peer has become impossible. A peer that has only half-closed may still read.
-pub fn is_broken(fd: RawFd) -> bool {
+pub(crate) fn is_broken(fd: RawFd) -> bool {
     sys::poll_now(&[fd], libc::POLLHUP | libc::POLLERR) == [true]
 }
 
 /// Writes a final line to a rejected connection without blocking, and closes it.
-pub fn refuse(fd: OwnedFd, line: &[u8]) {
+pub(crate) fn refuse(fd: OwnedFd, line: &[u8]) {
     if let Err(error) = SockRef::from(&fd).send_with_flags(line, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) {
         debug!("Writing to a refused connection: {error}");
     }

@@ -14,14 +14,14 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
 /// A failure to open a listener. Its message suggests a fix.
 #[derive(Debug)]
-pub struct ListenError {
+pub(crate) struct ListenError {
     pub at: String,
     pub error: io::Error,
 }
 
 impl ListenError {
     /// Returns whether this host lacks the address or its address family.
-    pub fn is_missing_address(&self) -> bool {
+    pub(crate) fn is_missing_address(&self) -> bool {
         matches!(
             self.error.raw_os_error(),
             Some(
@@ -52,7 +52,7 @@ impl fmt::Display for ListenError {
 impl std::error::Error for ListenError {}
 
 /// Opens a TCP listener that shares its port with the listeners of the other shards.
-pub fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, ListenError> {
+pub(crate) fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, ListenError> {
     let open = || -> io::Result<OwnedFd> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
         if address.is_ipv6() {
@@ -69,7 +69,7 @@ pub fn listen_tcp(address: SocketAddr, backlog: i32) -> Result<OwnedFd, ListenEr
 
 /// A TCP listener that this process owns.
 #[derive(Clone, Copy, Debug)]
-pub struct OwnListener {
+pub(crate) struct OwnListener {
     pub address: SocketAddr,
     /// The inode that identifies the socket in /proc.
     inode: u64,
@@ -77,7 +77,7 @@ pub struct OwnListener {
 
 impl OwnListener {
     /// Identifies the listener `fd`. Returns `None` for a UNIX socket.
-    pub fn of(fd: BorrowedFd<'_>) -> io::Result<Option<OwnListener>> {
+    pub(crate) fn of(fd: BorrowedFd<'_>) -> io::Result<Option<OwnListener>> {
         let Some(address) = SockRef::from(&fd).local_addr()?.as_socket() else { return Ok(None) };
         let inode = File::from(fd.try_clone_to_owned()?).metadata()?.ino();
         Ok(Some(OwnListener { address, inode }))
@@ -89,7 +89,7 @@ impl OwnListener {
 ///
 /// The shards of a node share a port, so the kernel alone would let a second node bind it too. The timeout covers a
 /// killed process, whose listeners close shortly after it exits.
-pub fn check_free(address: SocketAddr, held: &[OwnListener], timeout: Duration) -> Result<(), ListenError> {
+pub(crate) fn check_free(address: SocketAddr, held: &[OwnListener], timeout: Duration) -> Result<(), ListenError> {
     const PAUSE: Duration = Duration::from_millis(10);
     let deadline = Instant::now() + timeout;
     loop {
@@ -111,7 +111,7 @@ pub fn check_free(address: SocketAddr, held: &[OwnListener], timeout: Duration) 
 }
 
 /// Returns whether one listener would receive connections for the other's address.
-pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+pub(crate) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let same_ip = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && one.is_ipv4() == other.is_ipv4() && same_ip
 }
@@ -167,7 +167,7 @@ fn is_served(path: &Path) -> io::Result<bool> {
 }
 
 /// Opens a UNIX listener; a stale socket file is replaced.
-pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedFd, ListenError> {
+pub(crate) fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedFd, ListenError> {
     let open = || -> io::Result<OwnedFd> {
         if !is_served(path)? {
             match std::fs::remove_file(path) {

@@ -11,10 +11,10 @@
 mod connection;
 mod links;
 mod listen;
-pub mod resolver;
-pub mod tls;
+pub(crate) mod resolver;
+pub(crate) mod tls;
 
-pub use connection::{Endpoints, allow_delay, endpoints, hung_up, is_broken, prepare_tcp, refuse};
-pub use links::{Links, Target};
-pub use listen::{ListenError, OwnListener, check_free, listen_tcp, listen_unix, overlap};
-pub use resolver::Resolver;
+pub(crate) use connection::{Endpoints, allow_delay, endpoints, hung_up, is_broken, prepare_tcp, refuse};
+pub(crate) use links::{Links, Target};
+pub(crate) use listen::{ListenError, OwnListener, check_free, listen_tcp, listen_unix, overlap};
+pub(crate) use resolver::Resolver;

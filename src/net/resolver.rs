@@ -17,24 +17,24 @@ use std::time::{Duration, Instant};
 use crate::runtime::Signal;
 
 /// The number of concurrent lookups. A few hanging names do not block the others.
-pub const THREADS: usize = 8;
+pub(crate) const THREADS: usize = 8;
 /// A lookup that takes longer counts as hung. The system resolver gives up after half this time.
 const HUNG_AFTER: Duration = Duration::from_secs(60);
 /// The limit on all threads, including hung ones.
 const MAX_THREADS: usize = 64;
 
 /// A function that resolves a name. The ports of the returned addresses are meaningless.
-pub type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
+pub(crate) type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// Resolves a name with the system resolver: hosts file, name servers or whatever else is configured.
-pub fn system(name: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) fn system(name: &str) -> io::Result<Vec<SocketAddr>> {
     Ok((name, 0).to_socket_addrs()?.collect())
 }
 
 /// A name and the result of its lookup.
-pub type Answer = (String, io::Result<Vec<SocketAddr>>);
+pub(crate) type Answer = (String, io::Result<Vec<SocketAddr>>);
 
-pub struct Resolver {
+pub(crate) struct Resolver {
     lookup: Lookup,
     /// Names being looked up, with their start times.
     in_flight: Vec<(String, Instant)>,
@@ -46,18 +46,18 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    pub fn new(lookup: Lookup) -> io::Result<Resolver> {
+    pub(crate) fn new(lookup: Lookup) -> io::Result<Resolver> {
         let (sender, receiver) = mpsc::channel();
         let signal = Arc::new(Signal::new()?);
         Ok(Resolver { lookup, in_flight: Vec::new(), waiting: VecDeque::new(), sender, receiver, signal })
     }
 
     /// Returns a descriptor that is readable when there are [answers](Resolver::answers).
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.signal.fd()
     }
 
-    pub fn request(&mut self, name: &str) {
+    pub(crate) fn request(&mut self, name: &str) {
         if !self.active_lookups().any(|asked| asked == name) && !self.waiting.iter().any(|waiting| waiting == name) {
             self.waiting.push_back(name.to_owned());
             self.start();
@@ -65,11 +65,11 @@ impl Resolver {
     }
 
     /// Cancels the lookup of `name` if it has not started yet.
-    pub fn cancel(&mut self, name: &str) {
+    pub(crate) fn cancel(&mut self, name: &str) {
         self.waiting.retain(|waiting| waiting != name);
     }
 
-    pub fn answers(&mut self) -> Vec<Answer> {
+    pub(crate) fn answers(&mut self) -> Vec<Answer> {
         self.signal.take();
         let answers: Vec<Answer> = self.receiver.try_iter().collect();
         for (name, _) in &answers {

@@ -14,7 +14,7 @@ use crate::slots::SLOTS;
 
 /// One shard, presented as a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardNode {
+pub(crate) struct ShardNode {
     /// 40 hex digits.
     pub id: String,
     pub port: u16,
@@ -24,7 +24,7 @@ pub struct ShardNode {
 
 /// The cluster as one client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterView {
+pub(crate) struct ClusterView {
     host: String,
     nodes: Vec<ShardNode>,
     myself: usize,
@@ -34,14 +34,19 @@ pub struct ClusterView {
 impl ClusterView {
     /// Builds the view for `core-endpoints yes`. `nodes` is indexed by shard, and `myself` is the shard that replies.
     /// An empty `host` makes the client keep using the address that it already has.
-    pub fn of_shards(host: String, nodes: Vec<ShardNode>, myself: usize, replication_offset: u64) -> ClusterView {
+    pub(crate) fn of_shards(
+        host: String,
+        nodes: Vec<ShardNode>,
+        myself: usize,
+        replication_offset: u64,
+    ) -> ClusterView {
         debug_assert!(myself < nodes.len());
         debug_assert!(covers_all_slots(&nodes));
         ClusterView { host, nodes, myself, replication_offset }
     }
 
     /// Writes the reply to CLUSTER SLOTS.
-    pub fn write_slots(&self, out: &mut Writer<'_>) {
+    pub(crate) fn write_slots(&self, out: &mut Writer<'_>) {
         let with_slots = || self.nodes.iter().filter(|node| !node.slots.is_empty());
         out.array(with_slots().count());
         for node in with_slots() {
@@ -57,7 +62,7 @@ impl ClusterView {
     }
 
     /// Writes the reply to CLUSTER SHARDS.
-    pub fn write_shards(&self, out: &mut Writer<'_>) {
+    pub(crate) fn write_shards(&self, out: &mut Writer<'_>) {
         out.array(self.nodes.len());
         for node in &self.nodes {
             out.map(2);
@@ -89,7 +94,7 @@ impl ClusterView {
     }
 
     /// Writes the reply to CLUSTER NODES.
-    pub fn write_nodes(&self, out: &mut Writer<'_>) {
+    pub(crate) fn write_nodes(&self, out: &mut Writer<'_>) {
         out.verbatim(&self.nodes_text());
     }
 
@@ -119,7 +124,7 @@ impl ClusterView {
     }
 
     /// Writes the reply to CLUSTER INFO.
-    pub fn write_info(&self, out: &mut Writer<'_>) {
+    pub(crate) fn write_info(&self, out: &mut Writer<'_>) {
         out.verbatim(&self.info_text());
     }
 
@@ -135,7 +140,7 @@ impl ClusterView {
     }
 
     /// Writes the reply to CLUSTER MYID.
-    pub fn write_my_id(&self, out: &mut Writer<'_>) {
+    pub(crate) fn write_my_id(&self, out: &mut Writer<'_>) {
         out.bulk_str(&self.nodes[self.myself].id);
     }
 }

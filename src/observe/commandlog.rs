@@ -16,15 +16,15 @@ use crate::resp::Writer;
 use crate::types::numbers::parse_i64;
 
 /// The maximum number of arguments stored per entry.
-pub const MAX_ENTRY_ARGS: usize = 32;
+pub(crate) const MAX_ENTRY_ARGS: usize = 32;
 /// The length at which arguments and the client name are truncated.
-pub const MAX_ARG_BYTES: usize = 128;
+pub(crate) const MAX_ARG_BYTES: usize = 128;
 /// The number of entries that SLOWLOG GET returns by default.
 const DEFAULT_GET: usize = 10;
 
 /// The quantity that a command log measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Microseconds of execution.
     Slow,
     /// Bytes of the request.
@@ -34,9 +34,9 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const COUNT: usize = 3;
+    pub(crate) const COUNT: usize = 3;
 
-    pub fn parse(word: &[u8]) -> Result<Kind, Error> {
+    pub(crate) fn parse(word: &[u8]) -> Result<Kind, Error> {
         match word.to_ascii_lowercase().as_slice() {
             b"slow" => Ok(Kind::Slow),
             b"large-request" => Ok(Kind::LargeRequest),
@@ -48,7 +48,7 @@ impl Kind {
 
 /// One logged command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub id: u64,
     pub unix_time_seconds: u64,
     /// The measured value, in the unit of the log's [`Kind`].
@@ -60,14 +60,14 @@ pub struct Entry {
 
 /// The client that sent a command, as shown in the log.
 #[derive(Clone, Copy, Debug)]
-pub struct Sender<'a> {
+pub(crate) struct Sender<'a> {
     pub addr: &'a str,
     pub name: &'a [u8],
 }
 
 /// One shard's log of the commands that reached a threshold.
 #[derive(Debug)]
-pub struct CommandLog {
+pub(crate) struct CommandLog {
     entries: VecDeque<Entry>,
     max_len: usize,
     threshold: i64,
@@ -76,31 +76,31 @@ pub struct CommandLog {
 
 impl CommandLog {
     /// Creates a log. `ids` is the node-wide ID counter. A negative `threshold` logs nothing, and 0 logs everything.
-    pub fn new(ids: Arc<AtomicU64>, threshold: i64, max_len: usize) -> CommandLog {
+    pub(crate) fn new(ids: Arc<AtomicU64>, threshold: i64, max_len: usize) -> CommandLog {
         CommandLog { entries: VecDeque::new(), max_len, threshold, ids }
     }
 
-    pub fn set_threshold(&mut self, threshold: i64) {
+    pub(crate) fn set_threshold(&mut self, threshold: i64) {
         self.threshold = threshold;
     }
 
-    pub fn max_len(&self) -> usize {
+    pub(crate) fn max_len(&self) -> usize {
         self.max_len
     }
 
-    pub fn set_max_len(&mut self, max_len: usize) {
+    pub(crate) fn set_max_len(&mut self, max_len: usize) {
         self.max_len = max_len;
         self.trim();
     }
 
     /// Returns whether a command with this duration or size belongs in the log.
     #[inline]
-    pub fn should_log(&self, value: u64) -> bool {
+    pub(crate) fn should_log(&self, value: u64) -> bool {
         self.threshold >= 0 && value >= self.threshold as u64
     }
 
     /// Logs a command.
-    pub fn push(&mut self, unix_time_seconds: u64, value: u64, args: &RedactedArgs<'_>, sender: Sender<'_>) {
+    pub(crate) fn push(&mut self, unix_time_seconds: u64, value: u64, args: &RedactedArgs<'_>, sender: Sender<'_>) {
         // Relaxed is enough: the IDs must be unique, but do not synchronize other memory.
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         self.entries.push_back(Entry {
@@ -120,12 +120,12 @@ impl CommandLog {
         }
     }
 
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.entries.clear();
     }
 
     /// Returns a copy of the entries, oldest first, for merging with other shards' logs.
-    pub fn entries(&self) -> Vec<Entry> {
+    pub(crate) fn entries(&self) -> Vec<Entry> {
         self.entries.iter().cloned().collect()
     }
 }
@@ -148,7 +148,7 @@ pub(super) fn truncated(arg: &[u8], max_bytes: usize) -> Vec<u8> {
 }
 
 /// Merges the shards' logs into at most `max_len` entries, newest first.
-pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_len: usize) -> Vec<Entry> {
+pub(crate) fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_len: usize) -> Vec<Entry> {
     let mut merged: Vec<Entry> = logs.into_iter().flatten().collect();
     merged.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.id));
     merged.truncate(max_len);
@@ -156,7 +156,7 @@ pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_len: usize) -> Vec<
 }
 
 /// Parses the optional count argument of GET.
-pub fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
+pub(crate) fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
     let Some(count) = count else { return Ok(DEFAULT_GET) };
     match parse_i64(count) {
         Some(-1) => Ok(usize::MAX),
@@ -166,7 +166,7 @@ pub fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
 }
 
 /// Writes the reply to GET from a merged log.
-pub fn write_get(out: &mut Writer<'_>, merged: &[Entry], count: usize) {
+pub(crate) fn write_get(out: &mut Writer<'_>, merged: &[Entry], count: usize) {
     let shown = &merged[..count.min(merged.len())];
     out.array(shown.len());
     for entry in shown {
@@ -184,7 +184,7 @@ pub fn write_get(out: &mut Writer<'_>, merged: &[Entry], count: usize) {
 }
 
 /// Writes the reply to LEN from a merged log.
-pub fn write_len(out: &mut Writer<'_>, merged: &[Entry]) {
+pub(crate) fn write_len(out: &mut Writer<'_>, merged: &[Entry]) {
     out.int(merged.len() as i64);
 }
 

@@ -25,7 +25,7 @@ use crate::config::Supervised;
 
 /// A failed service operation. The message suggests a fix where there is one.
 #[derive(Debug)]
-pub enum DaemonError {
+pub(crate) enum DaemonError {
     /// `daemonize` was called after other threads had started.
     Threads(usize),
     Fork(io::Error),
@@ -81,7 +81,7 @@ const IGNORED_SIGNALS: [c_int; 3] = [libc::SIGHUP, libc::SIGALRM, libc::SIGXFSZ]
 /// Redis survives SIGHUP, which service managers send to reload the configuration, and SIGALRM, on which it prints a
 /// stack trace. SIGXFSZ is ignored so that reaching the file size limit is an ordinary write error. Rust's runtime
 /// already ignores SIGPIPE.
-pub fn ignore_signals() {
+pub(crate) fn ignore_signals() {
     for signal in IGNORED_SIGNALS {
         sys::ignore_signal(signal);
     }
@@ -89,7 +89,7 @@ pub fn ignore_signals() {
 
 /// Restores default signal handling in a child process. The child would otherwise inherit the blocked and ignored
 /// signals, and SIGTERM would not stop it.
-pub fn with_default_signals(command: &mut Command) -> &mut Command {
+pub(crate) fn with_default_signals(command: &mut Command) -> &mut Command {
     sys::reset_signals_in_child(command, &IGNORED_SIGNALS)
 }
 
@@ -101,7 +101,7 @@ const HUGE_PAGES_VARIABLE: &str = "MIMALLOC_ALLOW_THP";
 ///
 /// Returns if the variable is already set, by an earlier call or by the operator, or if the exec fails. In that case
 /// the process still works but may use more memory.
-pub fn reexec_without_huge_pages() {
+pub(crate) fn reexec_without_huge_pages() {
     let mut args = env::args_os();
     if let (None, Some(name), Ok(program)) = (env::var_os(HUGE_PAGES_VARIABLE), args.next(), env::current_exe()) {
         let _ = Command::new(program).arg0(name).args(args).env(HUGE_PAGES_VARIABLE, "0").exec();
@@ -109,16 +109,16 @@ pub fn reexec_without_huge_pages() {
 }
 
 /// The signals that request a clean shutdown. They are read from a signalfd, so they interrupt no thread.
-pub struct Signals(SignalFd);
+pub(crate) struct Signals(SignalFd);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
+pub(crate) enum Signal {
     Interrupt,
     Terminate,
 }
 
 impl Signal {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Signal::Interrupt => "SIGINT",
             Signal::Terminate => "SIGTERM",
@@ -128,16 +128,16 @@ impl Signal {
 
 impl Signals {
     /// Blocks the signals in this thread and in all threads that it starts later, and opens the signalfd.
-    pub fn take() -> io::Result<Signals> {
+    pub(crate) fn take() -> io::Result<Signals> {
         SignalFd::new(&[libc::SIGTERM, libc::SIGINT]).map(Signals)
     }
 
     /// Returns the descriptor to poll. It is readable when [`Signals::next`] has a signal.
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.0.fd()
     }
 
-    pub fn next(&self) -> Option<Signal> {
+    pub(crate) fn next(&self) -> Option<Signal> {
         Some(if self.0.read()? == libc::SIGINT { Signal::Interrupt } else { Signal::Terminate })
     }
 }
@@ -149,16 +149,16 @@ const READY: &[u8] = b"ready";
 /// matching code. Service managers (systemd's `Type=forking`) and scripts treat its exit as the moment when the node is
 /// ready.
 #[derive(Debug)]
-pub struct Launcher(PipeWriter);
+pub(crate) struct Launcher(PipeWriter);
 
 impl Launcher {
     /// Reports that the node is serving and its PID file exists.
-    pub fn ready(self) {
+    pub(crate) fn ready(self) {
         self.send(READY);
     }
 
     /// Reports that start-up failed. The parent prints `message`.
-    pub fn failed(self, message: &str) {
+    pub(crate) fn failed(self, message: &str) {
         self.send(message.as_bytes());
     }
 
@@ -172,7 +172,7 @@ impl Launcher {
 /// parent exits when the child reports its start-up result through the [`Launcher`], or dies.
 ///
 /// Call this before any thread is started and before the log writes to standard output.
-pub fn daemonize() -> Result<Launcher, DaemonError> {
+pub(crate) fn daemonize() -> Result<Launcher, DaemonError> {
     let threads = fs::read_dir("/proc/self/task").map_or(1, Iterator::count);
     if threads > 1 {
         return Err(DaemonError::Threads(threads));
@@ -225,14 +225,14 @@ fn wait_for_startup(mut report: PipeReader) -> i32 {
 /// A file that contains this process's ID. Dropping the value removes the file; `remove` does the same and reports
 /// errors.
 #[derive(Debug)]
-pub struct PidFile {
+pub(crate) struct PidFile {
     path: PathBuf,
     removed: bool,
 }
 
 impl PidFile {
     /// Writes this process's ID to `path`, overwriting any file left by a crash. Call this after daemonizing.
-    pub fn create(path: &Path) -> Result<PidFile, DaemonError> {
+    pub(crate) fn create(path: &Path) -> Result<PidFile, DaemonError> {
         let failed = |error| DaemonError::WritePidFile { path: path.to_owned(), error };
         let path = std::path::absolute(path).map_err(failed)?;
         fs::write(&path, format!("{}\n", std::process::id())).map_err(failed)?;
@@ -240,7 +240,7 @@ impl PidFile {
     }
 
     /// Removes the file, unless another process has overwritten it with its own ID.
-    pub fn remove(mut self) -> Result<(), DaemonError> {
+    pub(crate) fn remove(mut self) -> Result<(), DaemonError> {
         self.try_remove()
     }
 
@@ -270,7 +270,7 @@ impl Drop for PidFile {
 
 /// The service manager that started the process and expects notifications.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Supervisor {
+pub(crate) enum Supervisor {
     None,
     /// systemd, with the path of its datagram socket. A leading `@` denotes an abstract socket.
     Systemd(PathBuf),
@@ -287,7 +287,7 @@ const UPSTART_VARIABLE: &str = "UPSTART_JOB";
 
 impl Supervisor {
     /// Detects the service manager from `supervised` and the environment.
-    pub fn detect(mode: Supervised) -> Supervisor {
+    pub(crate) fn detect(mode: Supervised) -> Supervisor {
         Supervisor::from_variables(mode, |name| std::env::var_os(name).map(PathBuf::from))
     }
 
@@ -305,12 +305,12 @@ impl Supervisor {
 
     /// Returns whether there is a service manager. If so, the process ignores `daemonize`, as Redis does, because the
     /// manager would lose track of it.
-    pub fn is_present(&self) -> bool {
+    pub(crate) fn is_present(&self) -> bool {
         matches!(self, Supervisor::Systemd(_) | Supervisor::Upstart)
     }
 
     /// Reports that start-up is complete. `status` is shown by `systemctl status`.
-    pub fn ready(&self, status: &str) -> Result<(), DaemonError> {
+    pub(crate) fn ready(&self, status: &str) -> Result<(), DaemonError> {
         match self {
             Supervisor::Systemd(socket) => notify(socket, &format!("STATUS={}\nREADY=1\n", one_line(status))),
             Supervisor::Upstart => {
@@ -323,7 +323,7 @@ impl Supervisor {
     }
 
     /// Reports that shutdown has begun.
-    pub fn stopping(&self, status: &str) -> Result<(), DaemonError> {
+    pub(crate) fn stopping(&self, status: &str) -> Result<(), DaemonError> {
         match self {
             Supervisor::Systemd(socket) => notify(socket, &format!("STATUS={}\nSTOPPING=1\n", one_line(status))),
             Supervisor::None | Supervisor::Upstart | Supervisor::Missing(_) => Ok(()),
@@ -331,14 +331,14 @@ impl Supervisor {
     }
 
     /// Returns how long the manager waits for [`Supervisor::alive`] before it kills the process (`WatchdogSec`).
-    pub fn watchdog(&self) -> Option<Duration> {
+    pub(crate) fn watchdog(&self) -> Option<Duration> {
         let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
         let is_watched = matches!(self, Supervisor::Systemd(_))
             && number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
         number("WATCHDOG_USEC").filter(|micros| is_watched && *micros > 0).map(Duration::from_micros)
     }
 
-    pub fn alive(&self) -> Result<(), DaemonError> {
+    pub(crate) fn alive(&self) -> Result<(), DaemonError> {
         if let Supervisor::Systemd(socket) = self { notify(socket, "WATCHDOG=1\n") } else { Ok(()) }
     }
 }

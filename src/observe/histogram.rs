@@ -10,9 +10,9 @@
 //! - `total` is the sum of all buckets.
 
 /// The shortest recorded duration. Shorter calls are clamped to it.
-pub const MIN_NANOS: u64 = 1;
+pub(crate) const MIN_NANOS: u64 = 1;
 /// The longest recorded duration. Longer calls are clamped to it.
-pub const MAX_NANOS: u64 = 1_000_000_000;
+pub(crate) const MAX_NANOS: u64 = 1_000_000_000;
 
 const CHUNK_BITS: u32 = 7;
 const CHUNK_BUCKETS: usize = 1 << CHUNK_BITS;
@@ -26,7 +26,7 @@ type Chunk = Box<[u64; CHUNK_BUCKETS]>;
 
 /// The latency distribution of one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     /// The chunks of buckets: [`CHUNKS`] entries, or empty until the first call, because most commands are never
     /// called.
     chunks: Box<[Option<Chunk>]>,
@@ -51,7 +51,7 @@ fn bounds_of(bucket: usize) -> (u64, u64) {
 impl Histogram {
     /// Counts one call.
     #[inline]
-    pub fn record(&mut self, nanos: u64) {
+    pub(crate) fn record(&mut self, nanos: u64) {
         let bucket = bucket_of(nanos.clamp(MIN_NANOS, MAX_NANOS));
         let chunk = match self.chunks.get_mut(bucket >> CHUNK_BITS) {
             Some(Some(chunk)) => chunk,
@@ -71,16 +71,16 @@ impl Histogram {
     }
 
     /// Returns the number of recorded calls.
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.total == 0
     }
 
     /// Adds the calls recorded by another shard.
-    pub fn merge(&mut self, other: &Histogram) {
+    pub(crate) fn merge(&mut self, other: &Histogram) {
         for (index, theirs) in other.chunks.iter().enumerate() {
             let Some(theirs) = theirs else { continue };
             self.chunk(index).iter_mut().zip(theirs.iter()).for_each(|(mine, theirs)| *mine += theirs);
@@ -89,7 +89,7 @@ impl Histogram {
     }
 
     /// Clears all counts. The memory is kept, because the command is likely to be called again.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         for chunk in self.chunks.iter_mut().flatten() {
             chunk.fill(0);
         }
@@ -109,7 +109,7 @@ impl Histogram {
 
     /// Returns the latency at percentile `percent`, rounded to the bucket's upper edge (lower edge for percentile 0).
     /// Returns 0 if there are no calls.
-    pub fn percentile_nanos(&self, percent: f64) -> u64 {
+    pub(crate) fn percentile_nanos(&self, percent: f64) -> u64 {
         let wanted = ((percent.clamp(0.0, 100.0) / 100.0 * self.total as f64 + 0.5) as u64).max(1);
         let mut seen = 0;
         for (bucket, count) in self.filled() {
@@ -124,7 +124,7 @@ impl Histogram {
 
     /// Returns the cumulative distribution for LATENCY HISTOGRAM as pairs of an upper edge in microseconds and the
     /// calls up to it. Steps are powers of two, and steps that add no calls are omitted.
-    pub fn cumulative_micros(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn cumulative_micros(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
         for (bucket, count) in self.filled() {
@@ -140,7 +140,7 @@ impl Histogram {
 }
 
 /// Iterates over the upper edges of the steps of [`Histogram::cumulative_micros`], up to about half an hour.
-pub fn step_edges_nanos() -> impl Iterator<Item = u64> {
+pub(crate) fn step_edges_nanos() -> impl Iterator<Item = u64> {
     (0..32).map(|step| step_of(FIRST_STEP_NANOS << step))
 }
 

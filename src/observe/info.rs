@@ -13,7 +13,7 @@ use crate::net::tls::Certificates;
 
 /// All data that INFO reports.
 #[derive(Clone, Debug, Default)]
-pub struct NodeInfo {
+pub(crate) struct NodeInfo {
     pub server: ServerInfo,
     pub clients: ClientsInfo,
     pub memory: MemoryInfo,
@@ -39,7 +39,7 @@ pub struct NodeInfo {
 
 /// Statistics on the rebalancing of slots between shards.
 #[derive(Clone, Debug, Default)]
-pub struct BalanceInfo {
+pub(crate) struct BalanceInfo {
     pub changes: u64,
     pub postponed: u64,
     /// The latest rebalance or postponement, with its reason.
@@ -49,7 +49,7 @@ pub struct BalanceInfo {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ServerInfo {
+pub(crate) struct ServerInfo {
     pub basalt_version: String,
     pub git_sha1: String,
     pub git_dirty: bool,
@@ -84,7 +84,7 @@ pub struct ServerInfo {
 
 /// One `listenerN:` line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listener {
+pub(crate) struct Listener {
     /// `tcp`, `unix`, `tls`.
     pub name: String,
     pub bind: Vec<String>,
@@ -93,7 +93,7 @@ pub struct Listener {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ClientsInfo {
+pub(crate) struct ClientsInfo {
     /// The number of connected clients, excluding replicas.
     pub connected: u64,
     pub cluster_connections: u64,
@@ -112,19 +112,19 @@ pub struct ClientsInfo {
 
 /// The progress of a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotInfo {
+pub(crate) struct SnapshotInfo {
     pub running_s: u64,
     pub keys_written: u64,
     pub keys: u64,
 }
 
 impl SnapshotInfo {
-    pub fn percent_written(self) -> f64 {
+    pub(crate) fn percent_written(self) -> f64 {
         100.0 * self.keys_written.min(self.keys) as f64 / self.keys.max(1) as f64
     }
 
     /// Combines the progress of two shards.
-    pub fn merge(self, other: SnapshotInfo) -> SnapshotInfo {
+    pub(crate) fn merge(self, other: SnapshotInfo) -> SnapshotInfo {
         SnapshotInfo {
             running_s: self.running_s.max(other.running_s),
             keys_written: self.keys_written + other.keys_written,
@@ -134,7 +134,7 @@ impl SnapshotInfo {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct PersistenceInfo {
+pub(crate) struct PersistenceInfo {
     /// The progress of the running snapshot, if there is one.
     pub snapshot: Option<SnapshotInfo>,
     /// The duration of the last snapshot, in seconds.
@@ -145,7 +145,7 @@ pub struct PersistenceInfo {
 
 /// The gauges of the `stats` section. Its other fields are counters.
 #[derive(Clone, Debug, Default)]
-pub struct StatGauges {
+pub(crate) struct StatGauges {
     /// The bytes of writes waiting for the control executor.
     pub journal_pending_bytes: u64,
     /// The estimated percentage of keys that have expired but are not deleted yet.
@@ -167,7 +167,7 @@ pub struct StatGauges {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ReplicationInfo {
+pub(crate) struct ReplicationInfo {
     pub status: Status,
     /// The number of replicas within the allowed lag, or `None` if `min-replicas-to-write` is off.
     pub good_replicas: Option<u64>,
@@ -180,7 +180,7 @@ pub struct ReplicationInfo {
 
 /// The CPU times from `getrusage`, in microseconds.
 #[derive(Clone, Debug, Default)]
-pub struct CpuInfo {
+pub(crate) struct CpuInfo {
     pub sys_us: u64,
     pub user_us: u64,
     pub children_sys_us: u64,
@@ -192,7 +192,7 @@ pub struct CpuInfo {
 
 /// One `dbN:` line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DbInfo {
+pub(crate) struct DbInfo {
     pub db: usize,
     pub keys: u64,
     pub expires: u64,
@@ -204,7 +204,7 @@ pub struct DbInfo {
 
 /// One `shardN:` line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ShardInfo {
+pub(crate) struct ShardInfo {
     pub slots: u64,
     pub keys: u64,
     pub expires: u64,
@@ -222,7 +222,7 @@ pub struct ShardInfo {
 }
 
 /// Merges the databases of several shards, omitting empty databases.
-pub fn merge_databases(per_shard: impl IntoIterator<Item = Vec<DbInfo>>) -> Vec<DbInfo> {
+pub(crate) fn merge_databases(per_shard: impl IntoIterator<Item = Vec<DbInfo>>) -> Vec<DbInfo> {
     let mut merged: Vec<DbInfo> = Vec::new();
     for info in per_shard.into_iter().flatten().filter(|info| info.keys > 0) {
         match merged.iter_mut().find(|known| known.db == info.db) {
@@ -243,7 +243,7 @@ pub fn merge_databases(per_shard: impl IntoIterator<Item = Vec<DbInfo>>) -> Vec<
 
 /// An INFO section. The variants are in output order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Section {
+pub(crate) enum Section {
     Server,
     Tls,
     Clients,
@@ -263,7 +263,7 @@ pub enum Section {
 }
 
 impl Section {
-    pub const ALL: [Section; 16] = [
+    pub(crate) const ALL: [Section; 16] = [
         Section::Server,
         Section::Tls,
         Section::Clients,
@@ -320,11 +320,11 @@ impl Section {
 
 /// The sections that an INFO command requests, indexed like [`Section::ALL`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sections([bool; Section::ALL.len()]);
+pub(crate) struct Sections([bool; Section::ALL.len()]);
 
 impl Sections {
     /// Parses INFO's arguments, ignoring case. Unknown names are ignored as in Redis, where modules may add sections.
-    pub fn parse<'a>(args: impl IntoIterator<Item = &'a [u8]>) -> Sections {
+    pub(crate) fn parse<'a>(args: impl IntoIterator<Item = &'a [u8]>) -> Sections {
         let mut wanted = Sections::default();
         let mut none = true;
         for arg in args {
@@ -348,13 +348,13 @@ impl Sections {
         Section::ALL.into_iter().filter(|section| chosen(*section)).for_each(|section| self.0[section as usize] = true);
     }
 
-    pub fn has(&self, section: Section) -> bool {
+    pub(crate) fn has(&self, section: Section) -> bool {
         self.0[section as usize]
     }
 }
 
 /// Renders the requested sections, separated by blank lines.
-pub fn render(node: &NodeInfo, sections: &Sections) -> String {
+pub(crate) fn render(node: &NodeInfo, sections: &Sections) -> String {
     let mut text = String::with_capacity(8 * 1024);
     for section in Section::ALL.into_iter().filter(|section| sections.has(*section) && section.applies_to(node)) {
         if !text.is_empty() {
@@ -366,7 +366,7 @@ pub fn render(node: &NodeInfo, sections: &Sections) -> String {
 }
 
 /// Formats a size like INFO's `_human` fields, for example `967.66K`.
-pub fn bytes_to_human(bytes: u64) -> String {
+pub(crate) fn bytes_to_human(bytes: u64) -> String {
     const UNITS: [char; 5] = ['K', 'M', 'G', 'T', 'P'];
     if bytes < 1024 {
         return format!("{bytes}B");

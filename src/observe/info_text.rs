@@ -14,7 +14,7 @@ macro_rules! lines {
 }
 
 /// Appends one section with its header.
-pub fn section(text: &mut String, node: &NodeInfo, section: Section) {
+pub(super) fn section(text: &mut String, node: &NodeInfo, section: Section) {
     match section {
         Section::Server => server(text, &node.server),
         Section::Tls => tls(text, &node.server),

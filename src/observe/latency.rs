@@ -15,18 +15,18 @@ use crate::commands::Error;
 use crate::resp::Writer;
 
 /// The maximum number of samples per event.
-pub const HISTORY_LEN: usize = 160;
+pub(crate) const HISTORY_LEN: usize = 160;
 
 /// The worst latency within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub unix_time_seconds: u64,
     pub latency_ms: u64,
 }
 
 /// The latency history of one event type.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub(crate) struct Event {
     /// `command`, `fast-command`, `expire-cycle`, `eviction-cycle`, ...
     pub name: &'static str,
     /// The worst latency since start-up or LATENCY RESET, even if its sample has left the history.
@@ -36,11 +36,11 @@ pub struct Event {
 
 impl Event {
     /// Iterates over the samples, oldest first. There is always at least one.
-    pub fn samples(&self) -> impl ExactSizeIterator<Item = Sample> {
+    pub(crate) fn samples(&self) -> impl ExactSizeIterator<Item = Sample> {
         self.samples.iter().copied()
     }
 
-    pub fn latest(&self) -> Sample {
+    pub(crate) fn latest(&self) -> Sample {
         self.samples.back().copied().unwrap_or(Sample { unix_time_seconds: 0, latency_ms: self.max_ms })
     }
 
@@ -69,29 +69,29 @@ impl Event {
 
 /// The latency events of one shard, or of all shards after merging.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LatencyMonitor {
+pub(crate) struct LatencyMonitor {
     threshold_ms: u64,
     events: Vec<Event>,
 }
 
 impl LatencyMonitor {
     /// `threshold_ms` is `latency-monitor-threshold`; 0 switches the monitor off.
-    pub fn new(threshold_ms: u64) -> LatencyMonitor {
+    pub(crate) fn new(threshold_ms: u64) -> LatencyMonitor {
         LatencyMonitor { threshold_ms, events: Vec::new() }
     }
 
     /// Applies a new `latency-monitor-threshold`.
-    pub fn set_threshold_ms(&mut self, threshold_ms: u64) {
+    pub(crate) fn set_threshold_ms(&mut self, threshold_ms: u64) {
         self.threshold_ms = threshold_ms;
     }
 
-    pub fn threshold_ms(&self) -> u64 {
+    pub(crate) fn threshold_ms(&self) -> u64 {
         self.threshold_ms
     }
 
     /// Records a sample for `event` if its latency reaches the threshold.
     #[inline]
-    pub fn observe(&mut self, event: &'static str, unix_time_seconds: u64, latency_ms: u64) {
+    pub(crate) fn observe(&mut self, event: &'static str, unix_time_seconds: u64, latency_ms: u64) {
         if self.threshold_ms != 0 && latency_ms >= self.threshold_ms {
             self.add(event, Sample { unix_time_seconds, latency_ms });
         }
@@ -110,17 +110,17 @@ impl LatencyMonitor {
         &mut self.events[index]
     }
 
-    pub fn events(&self) -> &[Event] {
+    pub(crate) fn events(&self) -> &[Event] {
         &self.events
     }
 
     /// Finds an event by its case-sensitive name.
-    pub fn event(&self, name: &[u8]) -> Option<&Event> {
+    pub(crate) fn event(&self, name: &[u8]) -> Option<&Event> {
         self.events.iter().find(|event| event.name.as_bytes() == name)
     }
 
     /// Adds the events of another shard.
-    pub fn merge(&mut self, other: &LatencyMonitor) {
+    pub(crate) fn merge(&mut self, other: &LatencyMonitor) {
         self.threshold_ms = self.threshold_ms.max(other.threshold_ms);
         for event in &other.events {
             self.entry(event.name).merge(event);
@@ -129,7 +129,7 @@ impl LatencyMonitor {
 
     /// Implements LATENCY RESET: removes the named events, ignoring case, or all events if `names` is empty. Returns
     /// the removed names.
-    pub fn reset<'a>(&mut self, names: impl IntoIterator<Item = &'a [u8]>) -> Vec<&'static str> {
+    pub(crate) fn reset<'a>(&mut self, names: impl IntoIterator<Item = &'a [u8]>) -> Vec<&'static str> {
         let names: Vec<&[u8]> = names.into_iter().collect();
         let hit = |event: &Event| {
             names.is_empty() || names.iter().any(|name| event.name.as_bytes().eq_ignore_ascii_case(name))
@@ -141,7 +141,7 @@ impl LatencyMonitor {
 }
 
 /// Returns the reply to LATENCY RESET: the number of distinct events that the shards removed.
-pub fn reset_count(forgotten: impl IntoIterator<Item = Vec<&'static str>>) -> i64 {
+pub(crate) fn reset_count(forgotten: impl IntoIterator<Item = Vec<&'static str>>) -> i64 {
     let mut names: Vec<&str> = forgotten.into_iter().flatten().collect();
     names.sort_unstable();
     names.dedup();
@@ -149,7 +149,7 @@ pub fn reset_count(forgotten: impl IntoIterator<Item = Vec<&'static str>>) -> i6
 }
 
 /// Writes the reply to LATENCY HISTORY.
-pub fn write_history(out: &mut Writer<'_>, monitor: &LatencyMonitor, event: &[u8]) {
+pub(crate) fn write_history(out: &mut Writer<'_>, monitor: &LatencyMonitor, event: &[u8]) {
     let Some(event) = monitor.event(event) else { return out.array(0) };
     out.array(event.samples().len());
     for sample in event.samples() {
@@ -160,7 +160,7 @@ pub fn write_history(out: &mut Writer<'_>, monitor: &LatencyMonitor, event: &[u8
 }
 
 /// Writes the reply to LATENCY LATEST.
-pub fn write_latest(out: &mut Writer<'_>, monitor: &LatencyMonitor) {
+pub(crate) fn write_latest(out: &mut Writer<'_>, monitor: &LatencyMonitor) {
     out.array(monitor.events().len());
     for event in monitor.events() {
         out.array(4);
@@ -172,7 +172,7 @@ pub fn write_latest(out: &mut Writer<'_>, monitor: &LatencyMonitor) {
 }
 
 /// Writes the reply to LATENCY GRAPH.
-pub fn write_graph(
+pub(crate) fn write_graph(
     out: &mut Writer<'_>,
     monitor: &LatencyMonitor,
     event: &[u8],
@@ -187,7 +187,7 @@ pub fn write_graph(
 
 /// Writes the reply to LATENCY HISTOGRAM for the `wanted` commands and their subcommands, or for all commands if
 /// `wanted` is empty. `names` holds full names (`config|get`), indexed by command ID.
-pub fn write_histogram(out: &mut Writer<'_>, names: &[String], stats: &[CommandStats], wanted: &[&[u8]]) {
+pub(crate) fn write_histogram(out: &mut Writer<'_>, names: &[String], stats: &[CommandStats], wanted: &[&[u8]]) {
     let called = || names.iter().zip(stats).filter(|(_, stats)| !stats.latency.is_empty());
     let shown: Vec<(&String, &CommandStats)> = if wanted.is_empty() {
         called().collect()

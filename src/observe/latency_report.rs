@@ -11,7 +11,7 @@ const GRAPH_ROWS: usize = 4;
 const LEVELS: [char; 3] = ['_', 'o', '#'];
 
 /// Renders LATENCY GRAPH: one bar per sample, with its age written vertically below.
-pub fn graph(event: &Event, unix_time_seconds: u64) -> String {
+pub(crate) fn graph(event: &Event, unix_time_seconds: u64) -> String {
     let latencies: Vec<u64> = event.samples().map(|sample| sample.latency_ms).collect();
     let low = latencies.iter().copied().min().unwrap_or(0);
     let high = latencies.iter().copied().max().unwrap_or(0);
@@ -76,7 +76,7 @@ fn draw(text: &mut String, bars: &[Bar]) {
 
 /// The inputs of LATENCY DOCTOR other than the events.
 #[derive(Clone, Copy, Debug)]
-pub struct DoctorInput {
+pub(crate) struct DoctorInput {
     pub unix_time_seconds: u64,
     /// `slowlog-log-slower-than`.
     pub slowlog_slower_than_us: i64,
@@ -104,7 +104,7 @@ fn analyse(event: &Event, unix_time_seconds: u64) -> Analysis {
 
 /// Builds the LATENCY DOCTOR report. Event lines use Redis's format, because tools parse them; the advice is Basalt's
 /// own.
-pub fn doctor(monitor: &LatencyMonitor, input: DoctorInput) -> String {
+pub(crate) fn doctor(monitor: &LatencyMonitor, input: DoctorInput) -> String {
     if monitor.events().is_empty() && monitor.threshold_ms() == 0 {
         return "Latency monitoring is off. CONFIG SET latency-monitor-threshold <milliseconds> turns it on.\n".into();
     }

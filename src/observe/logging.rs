@@ -46,7 +46,7 @@ const REOPEN_CHECK: Duration = Duration::from_secs(1);
 
 /// The role of the process, shown as a letter in each log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     Master,
     Replica,
     Sentinel,
@@ -64,7 +64,7 @@ impl Role {
 
 /// Why the log could not be set up.
 #[derive(Debug)]
-pub enum LogError {
+pub(crate) enum LogError {
     Open { path: PathBuf, error: io::Error },
     AlreadySetUp,
 }
@@ -90,7 +90,7 @@ static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
 /// Sends the events of all threads to `logfile`, or to standard output if it is empty. Call this once per process, and
 /// after daemonizing, which closes standard output.
-pub fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
+pub(crate) fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
     let sink = match logfile.is_empty() {
         true => Sink::Stdout,
         false => Sink::File(Mutex::new(LogFile::open(Path::new(logfile))?)),
@@ -103,7 +103,7 @@ pub fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
 }
 
 /// Changes the log level of the whole process. Has no effect before `init`.
-pub fn set_level(level: LogLevel) {
+pub(crate) fn set_level(level: LogLevel) {
     if let Some(handle) = LEVEL.get() {
         // This fails only if the subscriber is gone, in which case there is no log.
         let _ = handle.reload(filter(level));
@@ -111,12 +111,13 @@ pub fn set_level(level: LogLevel) {
 }
 
 /// Changes the role letter for subsequent lines.
-pub fn set_role(role: Role) {
+pub(crate) fn set_role(role: Role) {
     ROLE.store(role.letter(), Ordering::Relaxed);
 }
 
 /// Returns the number of lines that could not be written since start-up.
-pub fn lost_lines() -> u64 {
+#[cfg(test)]
+pub(crate) fn lost_lines() -> u64 {
     LOST_LINES.load(Ordering::Relaxed)
 }
 

@@ -11,7 +11,7 @@ const GROUND: usize = 5 * COLUMNS + 1;
 
 /// Implements `LOLWUT [VERSION n] [...]`. Every version draws the same picture. As in Redis, versions 5 and 6 take
 /// three and two numbers, and other arguments are ignored. `seed` determines the column heights.
-pub fn lolwut(out: &mut Writer<'_>, args: &Args<'_>, seed: u64) -> Outcome {
+pub(crate) fn lolwut(out: &mut Writer<'_>, args: &Args<'_>, seed: u64) -> Outcome {
     if args.len() >= 3 && args.is(1, "version") {
         let numbers = match int(args.get(2))? {
             5 => 3,

@@ -16,7 +16,7 @@ const DOCTOR_REPLICA_BYTES: u64 = 10 << 20;
 
 /// The memory of one database's tables, summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DbOverhead {
+pub(crate) struct DbOverhead {
     pub db: usize,
     /// Directories, segments and entry headers.
     pub table_bytes: u64,
@@ -26,7 +26,7 @@ pub struct DbOverhead {
 
 /// Memory measurements, summed over all shards. Values are in bytes unless the name says otherwise.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct MemoryInfo {
+pub(crate) struct MemoryInfo {
     pub used: u64,
     /// Resident set of the process.
     pub rss: u64,
@@ -78,7 +78,7 @@ fn difference(a: u64, b: u64) -> i64 {
 
 impl MemoryInfo {
     /// Returns the memory used for anything other than keys and values.
-    pub fn overhead(&self) -> u64 {
+    pub(crate) fn overhead(&self) -> u64 {
         let tables: u64 = self.databases.iter().map(|db| db.table_bytes + db.expires_bytes).sum();
         self.startup
             + self.replication_backlog
@@ -91,7 +91,7 @@ impl MemoryInfo {
             + tables
     }
 
-    pub fn dataset(&self) -> u64 {
+    pub(crate) fn dataset(&self) -> u64 {
         self.used.saturating_sub(self.overhead())
     }
 
@@ -100,48 +100,48 @@ impl MemoryInfo {
         self.used.saturating_sub(self.startup).max(1)
     }
 
-    pub fn dataset_percent(&self) -> f64 {
+    pub(crate) fn dataset_percent(&self) -> f64 {
         100.0 * ratio(self.dataset(), self.net_usage())
     }
 
     /// Returns the peak including current use, which may exceed the periodically sampled `peak`.
-    pub fn peak_so_far(&self) -> u64 {
+    pub(crate) fn peak_so_far(&self) -> u64 {
         self.peak.max(self.used)
     }
 
-    pub fn peak_percent(&self) -> f64 {
+    pub(crate) fn peak_percent(&self) -> f64 {
         100.0 * ratio(self.used, self.peak_so_far())
     }
 
-    pub fn bytes_per_key(&self) -> u64 {
+    pub(crate) fn bytes_per_key(&self) -> u64 {
         self.net_usage().checked_div(self.keys).unwrap_or(0)
     }
 
-    pub fn allocator_frag(&self) -> (f64, i64) {
+    pub(crate) fn allocator_frag(&self) -> (f64, i64) {
         (
             ratio(self.allocator_active, self.allocator_allocated),
             difference(self.allocator_active, self.allocator_allocated),
         )
     }
 
-    pub fn allocator_rss(&self) -> (f64, i64) {
+    pub(crate) fn allocator_rss(&self) -> (f64, i64) {
         (
             ratio(self.allocator_resident, self.allocator_active),
             difference(self.allocator_resident, self.allocator_active),
         )
     }
 
-    pub fn rss_overhead(&self) -> (f64, i64) {
+    pub(crate) fn rss_overhead(&self) -> (f64, i64) {
         (ratio(self.rss, self.allocator_resident), difference(self.rss, self.allocator_resident))
     }
 
-    pub fn fragmentation(&self) -> (f64, i64) {
+    pub(crate) fn fragmentation(&self) -> (f64, i64) {
         (ratio(self.rss, self.used), difference(self.rss, self.used))
     }
 }
 
 /// Writes the reply to MEMORY STATS.
-pub fn write_stats(out: &mut Writer<'_>, memory: &MemoryInfo) {
+pub(crate) fn write_stats(out: &mut Writer<'_>, memory: &MemoryInfo) {
     out.map(27 + memory.databases.len());
     write_parts(out, memory);
     for db in &memory.databases {
@@ -202,7 +202,7 @@ fn write_ratio(out: &mut Writer<'_>, ratio_name: &str, bytes_name: &str, (ratio,
 
 /// Builds the MEMORY DOCTOR report of problems and remedies. The checks and thresholds are Redis's; the wording is
 /// Basalt's.
-pub fn doctor(memory: &MemoryInfo) -> String {
+pub(crate) fn doctor(memory: &MemoryInfo) -> String {
     if memory.used < DOCTOR_MIN_BYTES {
         return "This node holds too little data for a verdict on its memory. Ask again once it is in use.\n".into();
     }
@@ -276,7 +276,7 @@ fn findings(memory: &MemoryInfo) -> Vec<String> {
 
 /// One thread's allocation counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ThreadAllocations {
+pub(crate) struct ThreadAllocations {
     /// The thread's label (`thread0`, ...), numbered in order of first allocation.
     pub thread: String,
     /// Bytes allocated minus bytes freed by this thread. It can be negative if the thread frees other threads'
@@ -285,7 +285,7 @@ pub struct ThreadAllocations {
 }
 
 /// Builds the reply to MEMORY MALLOC-STATS.
-pub fn malloc_stats(memory: &MemoryInfo, threads: &[ThreadAllocations]) -> String {
+pub(crate) fn malloc_stats(memory: &MemoryInfo, threads: &[ThreadAllocations]) -> String {
     let mut text = format!(
         "allocator: {}\nallocated: {}\nactive: {}\nresident: {}\n",
         memory.allocator, memory.allocator_allocated, memory.allocator_active, memory.allocator_resident

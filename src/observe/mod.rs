@@ -7,22 +7,22 @@
 //! The statistics modules know about counters, samples and reply writers, but not about connections, sockets, clocks or
 //! other shards. Time is passed in as an argument.
 
-pub mod cluster_view;
-pub mod commandlog;
-pub mod daemon;
+pub(crate) mod cluster_view;
+pub(crate) mod commandlog;
+pub(crate) mod daemon;
 pub mod digest;
-pub mod histogram;
+pub(crate) mod histogram;
 pub mod hotkeys;
-pub mod info;
+pub(crate) mod info;
 mod info_text;
-pub mod latency;
-pub mod latency_report;
-pub mod logging;
-pub mod lolwut;
-pub mod memory;
-pub mod monitor;
-pub mod persistence;
-pub mod replication;
+pub(crate) mod latency;
+pub(crate) mod latency_report;
+pub(crate) mod logging;
+pub(crate) mod lolwut;
+pub(crate) mod memory;
+pub(crate) mod monitor;
+pub(crate) mod persistence;
+pub(crate) mod replication;
 mod replication_text;
-pub mod slot_stats;
-pub mod stats;
+pub(crate) mod slot_stats;
+pub(crate) mod stats;

@@ -8,7 +8,7 @@ use crate::types::quote::Quoted;
 
 /// Where a monitored command came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source<'a> {
+pub(crate) enum Source<'a> {
     /// A TCP client's address and port.
     Tcp(&'a str),
     /// The path of the Unix socket.
@@ -17,12 +17,12 @@ pub enum Source<'a> {
 }
 
 /// Returns whether MONITOR shows a command with these flags. Commands flagged `ADMIN` or `SKIP_MONITOR` are hidden.
-pub fn is_shown(flags: Flags) -> bool {
+pub(crate) fn is_shown(flags: Flags) -> bool {
     !flags.has(Flags::ADMIN) && !flags.has(Flags::SKIP_MONITOR)
 }
 
 /// Appends the line for a command: a simple string reply, ready to be sent.
-pub fn write_line(line: &mut Vec<u8>, now_us: u64, db: usize, source: Source<'_>, args: &RedactedArgs<'_>) {
+pub(crate) fn write_line(line: &mut Vec<u8>, now_us: u64, db: usize, source: Source<'_>, args: &RedactedArgs<'_>) {
     // Writing to a `Vec` cannot fail.
     let _ = write!(line, "+{}.{:06} [{db} ", now_us / 1_000_000, now_us % 1_000_000);
     let _ = match source {

@@ -2,7 +2,7 @@
 
 /// The status of snapshots and the append-only file.
 #[derive(Clone, Debug, Default)]
-pub struct PersistenceStatus {
+pub(crate) struct PersistenceStatus {
     /// The seconds since the running snapshot started, if there is one.
     pub saving_s: Option<u64>,
     /// Whether the last snapshot succeeded, and its duration in seconds.
@@ -24,7 +24,7 @@ pub struct PersistenceStatus {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct AofStatus {
+pub(crate) struct AofStatus {
     pub last_write_ok: bool,
     pub bytes: u64,
     pub base_bytes: u64,

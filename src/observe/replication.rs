@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The node's overall replication status.
 #[derive(Clone, Debug, Default)]
-pub struct Status {
+pub(crate) struct Status {
     /// The link to the primary, or `None` on a primary.
     pub link: Option<LinkStatus>,
     pub replicas: Vec<ReplicaStatus>,
@@ -34,16 +34,15 @@ pub struct Status {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct BacklogStatus {
-    /// The configured `repl-backlog-size`. `bytes` is the memory actually used.
-    pub size: u64,
+pub(crate) struct BacklogStatus {
+    /// The memory in use, which can differ from `repl-backlog-size`.
     pub bytes: usize,
     pub first_offset: u64,
     pub length: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     pub sync_full: u64,
     pub sync_partial_ok: u64,
     pub sync_partial_err: u64,
@@ -60,7 +59,7 @@ pub struct Counters {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Failover {
+pub(crate) enum Failover {
     #[default]
     None,
     WaitingForSync,
@@ -69,7 +68,7 @@ pub enum Failover {
 
 impl Failover {
     /// Returns the name used in INFO.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Failover::None => "no-failover",
             Failover::WaitingForSync => "waiting-for-sync",
@@ -80,7 +79,7 @@ impl Failover {
 
 /// The state of the link to a primary, as ROLE reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LinkState {
+pub(crate) enum LinkState {
     /// Waiting to connect.
     #[default]
     Connect,
@@ -92,7 +91,7 @@ pub enum LinkState {
 }
 
 impl LinkState {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             LinkState::Connect => "connect",
             LinkState::Connecting => "connecting",
@@ -105,7 +104,7 @@ impl LinkState {
 
 /// Why a replica keeps its data instead of copying its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SyncRefusal {
+pub(crate) enum SyncRefusal {
     /// The primary has restarted without its data. A failover should replace it.
     EmptyPrimary,
     /// The restarted primary has accepted writes for so long that an operator must choose between the two data sets.
@@ -113,7 +112,7 @@ pub enum SyncRefusal {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct LinkStatus {
+pub(crate) struct LinkStatus {
     pub host: String,
     pub port: u16,
     pub state: LinkState,
@@ -138,7 +137,7 @@ pub struct LinkStatus {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaState {
+pub(crate) enum ReplicaState {
     /// Waiting for a snapshot to start.
     Waiting,
     Sending,
@@ -147,7 +146,7 @@ pub enum ReplicaState {
 
 impl ReplicaState {
     /// Returns the name used in INFO.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             ReplicaState::Waiting => "wait_bgsave",
             ReplicaState::Sending => "send_bulk",
@@ -157,7 +156,7 @@ impl ReplicaState {
 }
 
 #[derive(Clone, Debug)]
-pub struct ReplicaStatus {
+pub(crate) struct ReplicaStatus {
     pub client_id: u64,
     /// The replica's announced address, or else the source address of its connection.
     pub ip: String,
@@ -182,7 +181,7 @@ pub struct ReplicaStatus {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LoadingStatus {
+pub(crate) struct LoadingStatus {
     /// Whether the old data is served during the load.
     pub is_async: bool,
     pub started_ms: u64,

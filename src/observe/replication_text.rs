@@ -17,7 +17,7 @@ macro_rules! lines {
 }
 
 /// Appends the section with its header.
-pub fn section(text: &mut String, replication: &ReplicationInfo) {
+pub(super) fn section(text: &mut String, replication: &ReplicationInfo) {
     let status = &replication.status;
     text.push_str("# Replication\r\n");
     lines!(text, "role": if status.link.is_some() { "slave" } else { "master" };);
@@ -104,7 +104,7 @@ fn percent(part: u64, whole: u64) -> f64 {
 }
 
 /// Appends the fields for a load in progress. `now_ms` is Unix time.
-pub fn loading(text: &mut String, loading: &LoadingStatus, now_ms: u64) {
+pub(super) fn loading(text: &mut String, loading: &LoadingStatus, now_ms: u64) {
     let (total, loaded) = (loading.total_bytes, loading.loaded_bytes);
     let elapsed_s = (now_ms.saturating_sub(loading.started_ms)) / 1000;
     let eta_s = match elapsed_s {
@@ -186,7 +186,7 @@ mod tests {
             failover: Failover::WaitingForSync,
             second_id: Some(("c".repeat(40), 77)),
             offset: 90,
-            backlog: Some(BacklogStatus { size: 1_048_576, bytes: 100, first_offset: 3, length: 88 }),
+            backlog: Some(BacklogStatus { bytes: 100, first_offset: 3, length: 88 }),
             ..Status::default()
         });
         info.good_replicas = Some(1);

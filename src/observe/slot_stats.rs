@@ -13,7 +13,7 @@ use crate::slots::SLOTS;
 use crate::types::numbers::parse_u64;
 
 #[derive(Clone, Copy, Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     pub nanoseconds: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -29,36 +29,36 @@ impl AddAssign for Usage {
 
 /// One shard's counters, indexed by slot. Empty while `cluster-slot-stats-enabled` is off.
 #[derive(Clone, Default)]
-pub struct SlotStats(Vec<Usage>);
+pub(crate) struct SlotStats(Vec<Usage>);
 
 impl SlotStats {
-    pub fn set_enabled(&mut self, on: bool) {
+    pub(crate) fn set_enabled(&mut self, on: bool) {
         self.0.resize(if on { SLOTS.into() } else { 0 }, Usage::default());
         self.0.shrink_to_fit();
     }
 
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         !self.0.is_empty()
     }
 
-    pub fn get(&self, slot: u16) -> Usage {
+    pub(crate) fn get(&self, slot: u16) -> Usage {
         self.0.get(usize::from(slot)).copied().unwrap_or_default()
     }
 
-    pub fn add(&mut self, slot: u16, usage: Usage) {
+    pub(crate) fn add(&mut self, slot: u16, usage: Usage) {
         if let Some(sum) = self.0.get_mut(usize::from(slot)) {
             *sum += usage;
         }
     }
 
-    pub fn reset_where(&mut self, is_reset: impl Fn(u16) -> bool) {
+    pub(crate) fn reset_where(&mut self, is_reset: impl Fn(u16) -> bool) {
         (0..SLOTS).zip(&mut self.0).filter(|(slot, _)| is_reset(*slot)).for_each(|(_, sum)| *sum = Usage::default());
     }
 }
 
 /// One slot of the reply.
 #[derive(Default)]
-pub struct Row {
+pub(crate) struct Row {
     pub slot: u16,
     pub keys: u64,
     pub usage: Usage,
@@ -81,7 +81,7 @@ enum Order {
 }
 
 /// CLUSTER SLOT-STATS <SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>
-pub struct Query {
+pub(crate) struct Query {
     pub slots: Range<u16>,
     metrics: &'static [(&'static str, Measure)],
     order: Order,
@@ -89,7 +89,7 @@ pub struct Query {
 }
 
 impl Query {
-    pub fn parse(args: &Args<'_>, stats: &SlotStats) -> Result<Query, Error> {
+    pub(crate) fn parse(args: &Args<'_>, stats: &SlotStats) -> Result<Query, Error> {
         let metrics = if stats.is_enabled() { METRICS } else { &METRICS[..1] };
         let all = Query { slots: 0..SLOTS, metrics, order: Order::BySlot, limit: SLOTS.into() };
         if args.is(2, "orderby") {
@@ -130,7 +130,7 @@ impl Query {
     }
 
     /// Writes the reply. `rows` must be sorted by slot, and ties keep that order.
-    pub fn write(&self, out: &mut Writer<'_>, mut rows: Vec<Row>) {
+    pub(crate) fn write(&self, out: &mut Writer<'_>, mut rows: Vec<Row>) {
         match self.order {
             Order::BySlot => {}
             Order::Ascending(measure) => rows.sort_by_key(measure),

@@ -11,26 +11,26 @@ use super::histogram::Histogram;
 
 /// The maximum number of distinct error codes. Scripts can invent codes, so without a limit a client could exhaust
 /// memory.
-pub const MAX_ERROR_CODES: usize = 128;
+pub(crate) const MAX_ERROR_CODES: usize = 128;
 /// The entry that replaces all error codes in INFO once there are more than [`MAX_ERROR_CODES`], until CONFIG
 /// RESETSTAT. Redis 7.4 does the same.
-pub const ERRORSTATS_DISABLED: &str = "ERRORSTATS_DISABLED";
+pub(crate) const ERRORSTATS_DISABLED: &str = "ERRORSTATS_DISABLED";
 /// The number of bytes of a reply that are searched for an error code. A longer first word counts as `ERR`.
 const MAX_ERROR_CODE_BYTES: usize = 31;
 /// The number of samples over which rates are averaged. At 10 samples per second, this is 1.6 s.
-pub const RATE_SAMPLES: usize = 16;
+pub(crate) const RATE_SAMPLES: usize = 16;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Counters since start-up or the last CONFIG RESETSTAT.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        pub struct Counters {
+        pub(crate) struct Counters {
             $($(#[$doc])* pub $name: u64,)*
         }
 
         impl Counters {
             /// Adds the counters of another shard.
-            pub fn merge(&mut self, other: &Counters) {
+            pub(crate) fn merge(&mut self, other: &Counters) {
                 $(self.$name += other.$name;)*
             }
         }
@@ -129,7 +129,7 @@ counters! {
 
 /// The outcome of a command call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CallResult {
+pub(crate) enum CallResult {
     #[default]
     Ok,
     /// The command replied with an error.
@@ -140,7 +140,7 @@ pub enum CallResult {
 
 /// The statistics of one command.
 #[derive(Clone, Debug, Default)]
-pub struct CommandStats {
+pub(crate) struct CommandStats {
     /// Executed calls, including failed ones.
     pub calls: u64,
     /// The total execution time, in nanoseconds because many calls take less than a microsecond.
@@ -153,7 +153,7 @@ pub struct CommandStats {
 }
 
 impl CommandStats {
-    pub fn micros(&self) -> u64 {
+    pub(crate) fn micros(&self) -> u64 {
         self.nanos / 1000
     }
 
@@ -174,7 +174,7 @@ impl CommandStats {
 
 /// The config directive `latency-tracking`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LatencyTracking {
+pub(crate) enum LatencyTracking {
     Off,
     #[default]
     On,
@@ -182,14 +182,14 @@ pub enum LatencyTracking {
 
 /// Error replies by their code.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ErrorCounts {
+pub(crate) struct ErrorCounts {
     codes: Vec<(Box<[u8]>, u64)>,
     stopped: bool,
 }
 
 impl ErrorCounts {
     /// Counts an error reply. `message` excludes the leading `-`.
-    pub fn record(&mut self, message: &[u8]) {
+    pub(crate) fn record(&mut self, message: &[u8]) {
         self.add(error_code(message), 1);
     }
 
@@ -211,7 +211,7 @@ impl ErrorCounts {
         self.stopped = true;
     }
 
-    pub fn merge(&mut self, other: &ErrorCounts) {
+    pub(crate) fn merge(&mut self, other: &ErrorCounts) {
         if other.stopped && !self.stopped {
             self.stop();
         }
@@ -221,7 +221,7 @@ impl ErrorCounts {
     }
 
     /// Returns the codes and their counts, sorted by code.
-    pub fn sorted(&self) -> Vec<(&[u8], u64)> {
+    pub(crate) fn sorted(&self) -> Vec<(&[u8], u64)> {
         let mut codes: Vec<(&[u8], u64)> = self.codes.iter().map(|(code, count)| (&**code, *count)).collect();
         codes.sort_unstable();
         codes
@@ -238,7 +238,7 @@ fn error_code(message: &[u8]) -> &[u8] {
 
 /// A counter's increase per second, averaged over the last [`RATE_SAMPLES`] samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rate {
+pub(crate) struct Rate {
     last: Option<(u64, u64)>,
     samples: [u64; RATE_SAMPLES],
     next: usize,
@@ -246,7 +246,7 @@ pub struct Rate {
 
 impl Rate {
     /// Samples the counter. `now_us` may come from any monotonic clock.
-    pub fn sample(&mut self, now_us: u64, value: u64) {
+    pub(crate) fn sample(&mut self, now_us: u64, value: u64) {
         if let Some((then_us, before)) = self.last {
             let elapsed_us = now_us.saturating_sub(then_us);
             let increase = u128::from(value.saturating_sub(before));
@@ -257,7 +257,7 @@ impl Rate {
         self.last = Some((now_us, value));
     }
 
-    pub fn per_second(&self) -> u64 {
+    pub(crate) fn per_second(&self) -> u64 {
         self.samples.iter().sum::<u64>() / RATE_SAMPLES as u64
     }
 
@@ -269,7 +269,7 @@ impl Rate {
 
 /// The per-second rates reported by INFO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rates {
+pub(crate) struct Rates {
     pub commands: Rate,
     pub input_bytes: Rate,
     pub output_bytes: Rate,
@@ -286,7 +286,7 @@ impl Rates {
 
 /// All statistics of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct ShardStats {
+pub(crate) struct ShardStats {
     pub counters: Counters,
     pub errors: ErrorCounts,
     pub rates: Rates,
@@ -299,7 +299,7 @@ pub struct ShardStats {
 
 impl ShardStats {
     /// Creates statistics for `commands` commands and subcommands, numbered densely from 0.
-    pub fn new(commands: usize) -> ShardStats {
+    pub(crate) fn new(commands: usize) -> ShardStats {
         ShardStats { command_count: commands, ..ShardStats::default() }
     }
 
@@ -317,7 +317,7 @@ impl ShardStats {
 
     /// Counts a command.
     #[inline]
-    pub fn record_call(&mut self, command: usize, nanos: u64, result: CallResult) {
+    pub(crate) fn record_call(&mut self, command: usize, nanos: u64, result: CallResult) {
         if result == CallResult::Rejected {
             return self.record_rejected(command);
         }
@@ -335,18 +335,18 @@ impl ShardStats {
     }
 
     /// Counts a command that was refused before it was executed.
-    pub fn record_rejected(&mut self, command: usize) {
+    pub(crate) fn record_rejected(&mut self, command: usize) {
         Self::command(&mut self.commands, self.command_count, command).rejected_calls += 1;
     }
 
     /// Counts an error reply. `message` excludes the leading `-`.
-    pub fn record_error(&mut self, message: &[u8]) {
+    pub(crate) fn record_error(&mut self, message: &[u8]) {
         self.counters.error_replies += 1;
         self.errors.record(message);
     }
 
     /// Samples the per-second rates. Call this about ten times per second.
-    pub fn sample_rates(&mut self, now_us: u64) {
+    pub(crate) fn sample_rates(&mut self, now_us: u64) {
         let (counters, rates) = (&self.counters, &mut self.rates);
         rates.commands.sample(now_us, counters.commands_processed);
         rates.input_bytes.sample(now_us, counters.net_input_bytes);
@@ -356,12 +356,12 @@ impl ShardStats {
     }
 
     /// Returns the statistics indexed by command ID. The slice is empty if nothing was counted or merged.
-    pub fn commands(&self) -> &[CommandStats] {
+    pub(crate) fn commands(&self) -> &[CommandStats] {
         &self.commands
     }
 
     /// Adds the statistics of another shard.
-    pub fn merge(&mut self, other: &ShardStats) {
+    pub(crate) fn merge(&mut self, other: &ShardStats) {
         self.counters.merge(&other.counters);
         self.errors.merge(&other.errors);
         let mut theirs = other.rates.clone();
@@ -374,7 +374,7 @@ impl ShardStats {
     }
 
     /// Clears all statistics, for CONFIG RESETSTAT.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.counters = Counters::default();
         self.errors = ErrorCounts::default();
         self.rates = Rates::default();
@@ -382,7 +382,7 @@ impl ShardStats {
     }
 
     /// Applies `latency-tracking`. As in Redis, turning it off discards the histograms.
-    pub fn set_latency_tracking(&mut self, tracking: LatencyTracking) {
+    pub(crate) fn set_latency_tracking(&mut self, tracking: LatencyTracking) {
         self.latency_tracking = tracking;
         if tracking == LatencyTracking::Off {
             self.commands.iter_mut().for_each(|stats| stats.latency = Histogram::default());

@@ -5,7 +5,7 @@ use crate::rdb::StreamPosition;
 use crate::resp::write_command;
 
 /// The longest annotation that Redis accepts, including the line end.
-pub const MAX_LINE_BYTES: usize = 1023;
+pub(crate) const MAX_LINE_BYTES: usize = 1023;
 
 const TIME: &str = "#TS:";
 const POSITION: &str = "#REPL:";
@@ -27,7 +27,7 @@ pub enum Annotation<'a> {
 }
 
 /// Returns the SELECT that switches a reader of the file to `db`; empty for database 0.
-pub fn select_command(db: u64) -> Vec<u8> {
+pub(crate) fn select_command(db: u64) -> Vec<u8> {
     let mut command = Vec::new();
     if db > 0 {
         write_command(&mut command, 2, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());

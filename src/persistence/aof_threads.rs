@@ -21,7 +21,7 @@ use crate::runtime::Signal;
 
 /// The maximum number of syncs in flight. Overlap spares a client the wait for an earlier sync, and disks can combine
 /// concurrent syncs.
-pub const MAX_CONCURRENT_SYNCS: usize = 3;
+pub(crate) const MAX_CONCURRENT_SYNCS: usize = 3;
 
 /// The location of the files.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct Names {
 }
 
 /// Work for the I/O threads. `at` is a stream offset, and `base` the number of the base that the job concerns.
-pub enum Job {
+pub(crate) enum Job {
     /// Appends the stream up to `at`.
     Append {
         note: Vec<u8>,
@@ -60,7 +60,7 @@ pub enum Job {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sync {
+pub(crate) enum Sync {
     No,
     Yes,
     /// Syncs, but signals the completed write first, because a consumer of the stream waits only for the write.
@@ -103,7 +103,7 @@ pub enum Outcome {
     Recovered(u64),
 }
 
-pub struct AofThreads {
+pub(crate) struct AofThreads {
     jobs: Sender<(u64, Job)>,
     completions: Receiver<Completion>,
     /// The thread that exits last. The threads exit once `jobs` is dropped and drained.
@@ -114,7 +114,7 @@ pub struct AofThreads {
 impl AofThreads {
     /// Starts the threads. `files` hold the stream up to `at`. `before` is the previous set of threads, which is joined
     /// first. `signal` is raised whenever there is progress.
-    pub fn start(
+    pub(crate) fn start(
         before: Option<JoinHandle<()>>,
         signal: Arc<Signal>,
         files: Option<AppendOnly<Disk>>,
@@ -148,22 +148,22 @@ impl AofThreads {
     }
 
     /// Lets the threads exit after their last job, and returns the handle for their successors to join.
-    pub fn end(self) -> JoinHandle<()> {
+    pub(crate) fn end(self) -> JoinHandle<()> {
         self.thread
     }
 
-    pub fn submit(&self, ticket: u64, job: Job) {
+    pub(crate) fn submit(&self, ticket: u64, job: Job) {
         // Sending fails only if the threads have panicked. Then no job completes any more and writers wait.
         let _ = self.jobs.send((ticket, job));
     }
 
     /// Returns the jobs completed since the last call.
-    pub fn completions(&self) -> Vec<Completion> {
+    pub(crate) fn completions(&self) -> Vec<Completion> {
         self.completions.try_iter().collect()
     }
 
     /// Returns the stream offset up to which the file is written, though not necessarily synced.
-    pub fn written(&self) -> u64 {
+    pub(crate) fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 }

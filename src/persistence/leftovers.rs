@@ -15,7 +15,7 @@ use crate::types::byte_text;
 
 /// Removes unfinished snapshots from `folder`. `killed_pid` is the ID of a Basalt process that died while using the
 /// folder. It identifies the files of older releases, which named temporary files as Redis does.
-pub fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
+pub(crate) fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
     for name in file_names(folder) {
         let Some(stem) = name.strip_suffix(".rdb") else { continue };
         if stem.strip_prefix(TEMPORARY_PREFIX).is_some_and(is_numbers) {
@@ -35,7 +35,7 @@ pub fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
 }
 
 /// Removes the unfinished base from an append-only folder that this node does not open.
-pub fn remove_base(folder: &str, file: &str) {
+pub(crate) fn remove_base(folder: &str, file: &str) {
     let base = byte_text::decode_os(&new_base_name(folder, file));
     if Path::new(&base).exists()
         && let Ok(_lock) = Lock::take(Path::new(&byte_text::decode_os(folder)))

@@ -10,7 +10,7 @@ use crate::types::byte_text;
 use crate::types::quote::{quote, split_quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// Relative to the manifest's folder.
     pub name: String,
     /// The sequence number. Later increments have higher numbers.
@@ -18,7 +18,7 @@ pub struct Entry {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     pub base: Option<Entry>,
     /// The increments, oldest first.
     pub increments: Vec<Entry>,
@@ -44,7 +44,7 @@ pub(super) fn without_byte_order_mark(text: &[u8]) -> &[u8] {
 }
 
 impl Manifest {
-    pub fn parse(text: &[u8]) -> Result<Manifest, BadLine> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Manifest, BadLine> {
         let mut manifest = Manifest::default();
         let mut count = 0;
         for line in without_byte_order_mark(text).split(|&byte| byte == b'\n') {
@@ -88,7 +88,7 @@ impl Manifest {
     }
 
     /// Serialises the manifest in the form that [`Self::parse`] and Redis read.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         let lists = [(self.base.as_slice(), 'b'), (&self.history, 'h'), (&self.increments, 'i')];
         for (entry, kind) in lists.iter().flat_map(|(list, kind)| list.iter().map(move |entry| (entry, kind))) {

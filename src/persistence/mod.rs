@@ -21,21 +21,21 @@
 //! BGSAVE (`mod.rs`, `saving.rs`), turning the append-only file on and off (`aof.rs`), and loading at start-up
 //! (`restore/`).
 
-pub mod annotations;
-pub mod aof_threads;
+pub(crate) mod annotations;
+pub(crate) mod aof_threads;
 pub mod aof_writer;
-pub mod append_only;
+pub(crate) mod append_only;
 pub mod check;
 mod error;
-pub mod leftovers;
-pub mod lock;
-pub mod manifest;
-pub mod schedule;
-pub mod side_files;
+pub(crate) mod leftovers;
+pub(crate) mod lock;
+pub(crate) mod manifest;
+pub(crate) mod schedule;
+pub(crate) mod side_files;
 #[cfg(test)]
-pub mod simulated_disk;
-pub mod snapshot_file;
-pub mod storage;
+pub(crate) mod simulated_disk;
+pub(crate) mod snapshot_file;
+pub(crate) mod storage;
 
 pub use annotations::Annotation;
 pub use aof_writer::AofWriter;

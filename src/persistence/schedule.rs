@@ -13,12 +13,12 @@ const FIRST_BACKOFF_S: u64 = 60;
 const MAX_BACKOFF_S: u64 = 3600;
 
 /// Returns the first save point that is reached with `changes` changes since a snapshot that is `age_s` seconds old.
-pub fn due_save_point(points: &[SavePoint], changes: u64, age_s: u64) -> Option<&SavePoint> {
+pub(crate) fn due_save_point(points: &[SavePoint], changes: u64, age_s: u64) -> Option<&SavePoint> {
     points.iter().find(|point| changes >= point.changes.max(1) && age_s > point.seconds)
 }
 
 /// Returns the growth in percent if a rewrite is due. `base_bytes` is the file's size after its last rewrite.
-pub fn due_rewrite(config: &Config, bytes: u64, base_bytes: u64) -> Option<u64> {
+pub(crate) fn due_rewrite(config: &Config, bytes: u64, base_bytes: u64) -> Option<u64> {
     let percentage = u64::from(config.auto_aof_rewrite_percentage);
     let growth = (bytes.saturating_mul(100) / base_bytes.max(1)).saturating_sub(100);
     (percentage > 0 && bytes > config.auto_aof_rewrite_min_size && growth >= percentage).then_some(growth)
@@ -26,18 +26,18 @@ pub fn due_rewrite(config: &Config, bytes: u64, base_bytes: u64) -> Option<u64> 
 
 /// The earliest time for an automatic retry; immediately by default. Client commands ignore it.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Retry {
+pub(crate) struct Retry {
     after_s: u64,
 }
 
 impl Retry {
     /// Returns the retry time after a failed snapshot.
-    pub fn after_save(now_s: u64) -> Retry {
+    pub(crate) fn after_save(now_s: u64) -> Retry {
         Retry { after_s: now_s + RETRY_S }
     }
 
     /// Returns the retry time after a rewrite, given the number of consecutive `failures`.
-    pub fn after_rewrite(now_s: u64, failures: u64) -> Retry {
+    pub(crate) fn after_rewrite(now_s: u64, failures: u64) -> Retry {
         let pause_s = match failures {
             0 => return Retry::default(),
             1..BACKOFF_FAILURES => RETRY_S,
@@ -46,7 +46,7 @@ impl Retry {
         Retry { after_s: now_s + pause_s }
     }
 
-    pub fn is_allowed(self, now_s: u64) -> bool {
+    pub(crate) fn is_allowed(self, now_s: u64) -> bool {
         now_s > self.after_s
     }
 }

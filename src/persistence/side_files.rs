@@ -14,12 +14,12 @@ use super::storage::sync_parent;
 pub(super) const MAX_SIDE_FILES: u32 = 1000;
 
 /// Copies the bytes from offset `from` on to `<path>.cut-<from>`.
-pub fn keep_tail(path: &Path, from: u64) -> io::Result<PathBuf> {
+pub(crate) fn keep_tail(path: &Path, from: u64) -> io::Result<PathBuf> {
     create(path, &format!("cut-{from}"), |side| copy(path, from, side))
 }
 
 /// Keeps a file that is only ever replaced by a rename as `<path>.<suffix>`: a hard link where possible, else a copy.
-pub fn keep_whole(path: &Path, suffix: &str) -> io::Result<PathBuf> {
+pub(crate) fn keep_whole(path: &Path, suffix: &str) -> io::Result<PathBuf> {
     let source = fs::canonicalize(path)?;
     let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     create(path, suffix, |side| match fs::hard_link(&source, side) {

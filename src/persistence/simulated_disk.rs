@@ -16,7 +16,7 @@ const SECTOR_BYTES: usize = 8;
 
 /// An in-memory file system. Clones share the same files.
 #[derive(Clone)]
-pub struct SimulatedDisk(Arc<Mutex<State>>);
+pub(crate) struct SimulatedDisk(Arc<Mutex<State>>);
 
 struct State {
     contents: Vec<Content>,
@@ -43,7 +43,7 @@ enum Change {
 }
 
 impl SimulatedDisk {
-    pub fn new(seed: u64) -> SimulatedDisk {
+    pub(crate) fn new(seed: u64) -> SimulatedDisk {
         let state = State {
             contents: Vec::new(),
             visible: BTreeMap::new(),
@@ -56,12 +56,12 @@ impl SimulatedDisk {
     }
 
     /// Makes one call fail after `calls` successful ones. `None` disables failures.
-    pub fn fail_after(&self, calls: Option<usize>) {
+    pub(crate) fn fail_after(&self, calls: Option<usize>) {
         self.state().fails_after = calls;
     }
 
     /// Simulates a power loss and a restart. Open files become invalid.
-    pub fn crash(&self) {
+    pub(crate) fn crash(&self) {
         let State { contents, visible: seen, durable: kept, renamed, rng, fails_after } = &mut *self.state();
         *fails_after = None;
         for change in renamed.drain(..).filter(|_| rng.below(2) == 0) {

@@ -11,7 +11,7 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
-pub use registry::{Change, Counts, Kind, Registry, Topic};
+pub(crate) use registry::{Change, Counts, Kind, Registry};
 
 /// The channel to which Sentinels subscribe on every node that they watch.
-pub const SENTINEL_CHANNEL: &str = "__sentinel__:hello";
+pub(crate) const SENTINEL_CHANNEL: &str = "__sentinel__:hello";

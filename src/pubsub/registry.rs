@@ -29,27 +29,27 @@ impl Kind {
 
 /// A subscriber joining or leaving on another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     Joined,
     Left,
 }
 
 /// How many subscriptions a client has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub(crate) struct Counts {
     pub channels: usize,
     pub patterns: usize,
     pub shard_channels: usize,
 }
 
 impl Counts {
-    pub fn total(self) -> usize {
+    pub(crate) fn total(self) -> usize {
         self.channels + self.patterns + self.shard_channels
     }
 
     /// Returns the count in a subscription confirmation: channels and patterns count together, shard channels
     /// separately.
-    pub fn for_confirmation(self, kind: Kind) -> usize {
+    pub(crate) fn for_confirmation(self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.channels + self.patterns,
             Kind::ShardChannel => self.shard_channels,
@@ -58,7 +58,7 @@ impl Counts {
 }
 
 /// A channel or pattern with at least one subscriber.
-pub struct Topic {
+pub(crate) struct Topic {
     /// The local subscribers, in ascending order of subscription number.
     subscribers: Vec<(u64, SocketId)>,
     /// The number of subscribers on each shard.
@@ -71,12 +71,12 @@ impl Topic {
     }
 
     /// Returns the local subscribers in subscription order.
-    pub fn subscribers(&self) -> impl ExactSizeIterator<Item = SocketId> + '_ {
+    pub(crate) fn subscribers(&self) -> impl ExactSizeIterator<Item = SocketId> + '_ {
         self.subscribers.iter().map(|(_, socket)| *socket)
     }
 
     /// Returns the number of subscribers on each shard.
-    pub fn counts(&self) -> &[u32] {
+    pub(crate) fn counts(&self) -> &[u32] {
         &self.counts
     }
 
@@ -121,7 +121,7 @@ impl Subscriptions {
     }
 }
 
-pub struct Registry {
+pub(crate) struct Registry {
     here: ExecutorId,
     shards: usize,
     channels: Topics,
@@ -134,7 +134,7 @@ pub struct Registry {
 
 impl Registry {
     /// Creates the registry of shard `here` in a node with `shards` shards.
-    pub fn new(here: ExecutorId, shards: usize) -> Registry {
+    pub(crate) fn new(here: ExecutorId, shards: usize) -> Registry {
         Registry {
             here,
             shards,
@@ -147,7 +147,7 @@ impl Registry {
     }
 
     /// Grows the number of shards. The new shards have no subscribers.
-    pub fn set_shards(&mut self, shards: usize) {
+    pub(crate) fn set_shards(&mut self, shards: usize) {
         self.shards = shards;
         for topic in
             [&mut self.channels, &mut self.patterns, &mut self.shard_channels].into_iter().flat_map(Topics::values_mut)
@@ -175,7 +175,7 @@ impl Registry {
     // Clients of this shard
 
     /// Subscribes a client. Returns false if it was already subscribed.
-    pub fn subscribe(&mut self, kind: Kind, name: Bytes, client: SocketId) -> bool {
+    pub(crate) fn subscribe(&mut self, kind: Kind, name: Bytes, client: SocketId) -> bool {
         let number = self.next;
         let subscriptions = self.clients.entry(client).or_default().of_mut(kind);
         if subscriptions.try_insert(name.clone(), number).is_err() {
@@ -190,7 +190,7 @@ impl Registry {
     }
 
     /// Removes a subscription. Returns whether it existed.
-    pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], client: SocketId) -> bool {
+    pub(crate) fn unsubscribe(&mut self, kind: Kind, name: &[u8], client: SocketId) -> bool {
         let Some(subscriptions) = self.clients.get_mut(&client) else { return false };
         let Some(number) = subscriptions.of_mut(kind).remove(name) else { return false };
         if subscriptions.counts().total() == 0 {
@@ -201,7 +201,7 @@ impl Registry {
     }
 
     /// Removes and returns all subscriptions of a client.
-    pub fn leave(&mut self, client: SocketId) -> Vec<(Kind, Bytes)> {
+    pub(crate) fn leave(&mut self, client: SocketId) -> Vec<(Kind, Bytes)> {
         let Some(subscriptions) = self.clients.remove(&client) else { return Vec::new() };
         let mut left = Vec::with_capacity(subscriptions.counts().total());
         for kind in Kind::ALL {
@@ -226,17 +226,17 @@ impl Registry {
         }
     }
 
-    pub fn is_subscribed(&self, kind: Kind, name: &[u8], client: SocketId) -> bool {
+    pub(crate) fn is_subscribed(&self, kind: Kind, name: &[u8], client: SocketId) -> bool {
         self.clients.get(&client).is_some_and(|subscriptions| subscriptions.of(kind).contains_key(name))
     }
 
     /// How many subscriptions a client has.
-    pub fn counts(&self, client: SocketId) -> Counts {
+    pub(crate) fn counts(&self, client: SocketId) -> Counts {
         self.clients.get(&client).map(Subscriptions::counts).unwrap_or_default()
     }
 
     /// Returns a client's subscriptions in subscription order.
-    pub fn subscriptions(&self, kind: Kind, client: SocketId) -> Vec<Bytes> {
+    pub(crate) fn subscriptions(&self, kind: Kind, client: SocketId) -> Vec<Bytes> {
         let Some(subscriptions) = self.clients.get(&client) else { return Vec::new() };
         let mut names: Vec<_> = subscriptions.of(kind).iter().collect();
         names.sort_unstable_by_key(|(_, number)| **number);
@@ -244,19 +244,19 @@ impl Registry {
     }
 
     /// Iterates over the subscriptions of this shard's clients. A name appears once per local subscriber.
-    pub fn all_subscriptions(&self, kind: Kind) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn all_subscriptions(&self, kind: Kind) -> impl Iterator<Item = &Bytes> {
         self.clients.values().flat_map(move |subscriptions| subscriptions.of(kind).keys())
     }
 
     /// Returns the number of this shard's clients that have a subscription.
-    pub fn clients(&self) -> usize {
+    pub(crate) fn clients(&self) -> usize {
         self.clients.len()
     }
 
     // Other shards
 
     /// Records that another shard has gained or lost a subscriber.
-    pub fn on_announcement(&mut self, kind: Kind, name: &Bytes, shard: ExecutorId, change: Change) {
+    pub(crate) fn on_announcement(&mut self, kind: Kind, name: &Bytes, shard: ExecutorId, change: Change) {
         debug_assert!(shard != self.here, "a shard counts its own subscribers itself");
         let shards = self.shards;
         let topics = self.topics_mut(kind);
@@ -276,13 +276,13 @@ impl Registry {
     // Names
 
     /// Whether no shard has a channel or pattern subscriber.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.channels.is_empty() && self.patterns.is_empty()
     }
 
     /// Calls `f` for each topic that a message matches: first its channel, then the matching patterns.
     #[inline]
-    pub fn for_each_match(&self, kind: Kind, channel: &[u8], mut f: impl FnMut(Option<&Bytes>, &Topic)) {
+    pub(crate) fn for_each_match(&self, kind: Kind, channel: &[u8], mut f: impl FnMut(Option<&Bytes>, &Topic)) {
         if let Some(topic) = self.topics(kind).get(channel) {
             f(None, topic);
         }
@@ -297,12 +297,12 @@ impl Registry {
     }
 
     /// Returns the names that have a subscriber on any shard.
-    pub fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
+    pub(crate) fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
         self.topics(kind).keys()
     }
 
     /// Returns the total number of subscribers of `name` across all shards.
-    pub fn subscribers(&self, kind: Kind, name: &[u8]) -> u64 {
+    pub(crate) fn subscribers(&self, kind: Kind, name: &[u8]) -> u64 {
         self.topics(kind).get(name).map_or(0, |topic| topic.counts.iter().map(|count| u64::from(*count)).sum())
     }
 }

@@ -11,7 +11,7 @@ const LOW_6_BITS: u8 = 0x3f;
 
 /// A decoded length field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Length {
+pub(crate) enum Length {
     Plain(u64),
     /// A special encoding for the data that follows, instead of a length.
     Encoding(u8),
@@ -19,7 +19,7 @@ pub enum Length {
 
 /// Appends a length in the shortest form.
 #[inline]
-pub fn write(out: &mut Vec<u8>, len: u64) {
+pub(crate) fn write(out: &mut Vec<u8>, len: u64) {
     if len < 1 << 6 {
         out.push(len as u8);
     } else if len < 1 << 14 {
@@ -34,14 +34,14 @@ pub fn write(out: &mut Vec<u8>, len: u64) {
 }
 
 /// Appends the marker for a special encoding, which must be below 64.
-pub fn write_encoding(out: &mut Vec<u8>, encoding: u8) {
+pub(crate) fn write_encoding(out: &mut Vec<u8>, encoding: u8) {
     debug_assert!(encoding <= LOW_6_BITS);
     out.push(MARK_ENCODING | encoding);
 }
 
 /// Reads a length or a special encoding marker from `input`.
 #[inline]
-pub fn read(input: &mut &[u8]) -> Result<Length, Reason> {
+pub(crate) fn read(input: &mut &[u8]) -> Result<Length, Reason> {
     let [first] = take_array(input)?;
     let plain = match first & !LOW_6_BITS {
         0 => u64::from(first),
@@ -60,7 +60,7 @@ pub fn read(input: &mut &[u8]) -> Result<Length, Reason> {
 }
 
 /// Reads a length from `input`, rejecting special encodings.
-pub fn read_plain(input: &mut &[u8]) -> Result<u64, Reason> {
+pub(crate) fn read_plain(input: &mut &[u8]) -> Result<u64, Reason> {
     match read(input)? {
         Length::Plain(len) => Ok(len),
         Length::Encoding(encoding) => Err(Reason::NotALength(encoding)),

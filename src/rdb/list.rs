@@ -18,7 +18,7 @@ use crate::types::{Encodings, Object};
 const PLAIN: u8 = 1;
 const ZIPLIST: u8 = 10;
 const QUICKLIST: u8 = 14;
-pub const QUICKLIST_2: u8 = 18;
+pub(super) const QUICKLIST_2: u8 = 18;
 
 /// Reads the number of elements or nodes in a list of type `kind`.
 fn parts(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
@@ -30,7 +30,7 @@ fn parts(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
 }
 
 /// Skips a list in `input` without decoding it.
-pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     for _ in 0..parts(kind, input)? {
         if kind == QUICKLIST_2 {
             length::read_plain(input)?;
@@ -41,7 +41,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
 }
 
 /// Reads a list from `input`.
-pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let mut list = List::new(encodings.list_compress_depth);
     for _ in 0..parts(kind, input)? {
         let container = if kind == QUICKLIST_2 { length::read_plain(input)? } else { 0 };
@@ -60,7 +60,7 @@ pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Enco
 }
 
 /// Converts a fully loaded list to a value, using the compact encoding if possible.
-pub fn value_of(mut list: List, limit: Limit) -> Value {
+pub(super) fn value_of(mut list: List, limit: Limit) -> Value {
     list.after_loading(limit);
     if list.may_be_compact() {
         let mut bytes = Vec::new();
@@ -71,7 +71,7 @@ pub fn value_of(mut list: List, limit: Limit) -> Value {
 }
 
 /// Appends a compact list.
-pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
+pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     let mut node = Vec::new();
     super::packed_write::list::write_run(compact::run(bytes), &mut node);
     length::write(out, 1);
@@ -83,7 +83,7 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
 const PACKED_NODE: u64 = 2;
 
 /// Appends a full list.
-pub fn write(out: &mut Vec<u8>, list: &List, compression: Compression) {
+pub(super) fn write(out: &mut Vec<u8>, list: &List, compression: Compression) {
     length::write(out, super::packed_write::list::node_count(list));
     let mut at = 0;
     let mut node = Vec::new();

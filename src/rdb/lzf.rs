@@ -20,10 +20,10 @@ const SLOT_BITS: u32 = 16;
 const SLOTS: usize = 1 << SLOT_BITS;
 
 /// The largest expansion ratio: three input bytes can copy [`MAX_COPY`] bytes.
-pub const MAX_EXPANSION: u64 = MAX_COPY as u64 / 3;
+pub(crate) const MAX_EXPANSION: u64 = MAX_COPY as u64 / 3;
 
 /// An LZF compressor that reuses its table of recent positions between calls.
-pub struct Compressor {
+pub(crate) struct Compressor {
     /// For each hash, the last position with that hash, plus `base`. Entries not above `base` are from an earlier input
     /// or are position 0.
     slots: Box<[u32; SLOTS]>,
@@ -44,7 +44,7 @@ impl Default for Compressor {
 
 impl Compressor {
     /// Compresses `input`. Returns `None` if the result would exceed `max_len` bytes.
-    pub fn compress(&mut self, input: &[u8], max_len: usize) -> Option<&[u8]> {
+    pub(crate) fn compress(&mut self, input: &[u8], max_len: usize) -> Option<&[u8]> {
         if input.is_empty() || max_len == 0 {
             return None;
         }
@@ -211,7 +211,7 @@ impl Encoder<'_> {
 }
 
 /// Decompresses `input`. Returns `None` if it is invalid or does not expand to exactly `len` bytes.
-pub fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
+pub(crate) fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     if len as u64 > input.len() as u64 * MAX_EXPANSION {
         return None;
     }

@@ -18,20 +18,20 @@
 pub mod crc;
 mod dump;
 mod error;
-pub mod frame;
+pub(crate) mod frame;
 mod hash;
 mod large;
-pub mod length;
+pub(crate) mod length;
 mod list;
-pub mod lzf;
+pub(crate) mod lzf;
 mod packed_read;
 mod packed_write;
 mod reader;
 mod record;
-pub mod set;
+pub(crate) mod set;
 mod stream;
-pub mod string;
-pub mod value;
+pub(crate) mod string;
+pub(crate) mod value;
 mod writer;
 mod zset;
 

@@ -24,20 +24,20 @@ use crate::types::{Encodings, Object};
 const PLAIN: u8 = 2;
 const INTSET: u8 = 11;
 const LISTPACK: u8 = 20;
-pub const EXPIRING: u8 = 35;
+pub(crate) const EXPIRING: u8 = 35;
 
 /// Returns the RDB type byte of a full set.
-pub fn type_of(set: &Set) -> u8 {
+pub(crate) fn type_of(set: &Set) -> u8 {
     if set.earliest_expiry().is_some() { EXPIRING } else { PLAIN }
 }
 
 /// Returns the RDB type byte of a compact set.
-pub fn type_of_packed(bytes: &[u8]) -> u8 {
+pub(crate) fn type_of_packed(bytes: &[u8]) -> u8 {
     if compact::is_intset(bytes) { INTSET } else { PLAIN }
 }
 
 /// Appends a compact set.
-pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
+pub(crate) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     if !compact::is_intset(bytes) {
         return write_members(out, SetRef::Compact(bytes), compression);
     }
@@ -50,14 +50,14 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
 }
 
 /// Appends a full set.
-pub fn write(out: &mut Vec<u8>, set: &Set, compression: Compression) {
+pub(crate) fn write(out: &mut Vec<u8>, set: &Set, compression: Compression) {
     write_earliest(out, set);
     length::write(out, set.len() as u64);
     set.iter().for_each(|member| write_member(out, set, member, compression));
 }
 
 /// Appends the earliest expiry of a full set, if any. It precedes the member count.
-pub fn write_earliest(out: &mut Vec<u8>, set: &Set) {
+pub(crate) fn write_earliest(out: &mut Vec<u8>, set: &Set) {
     if let Some(earliest_ms) = set.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
@@ -65,7 +65,7 @@ pub fn write_earliest(out: &mut Vec<u8>, set: &Set) {
 
 /// Appends a member of a full set.
 #[inline]
-pub fn write_member(out: &mut Vec<u8>, set: &Set, member: &[u8], compression: Compression) {
+pub(crate) fn write_member(out: &mut Vec<u8>, set: &Set, member: &[u8], compression: Compression) {
     if let Some(earliest_ms) = set.earliest_expiry() {
         length::write(out, set.expiry(member).map_or(0, |at_ms| at_ms - earliest_ms + 1));
     }
@@ -83,7 +83,7 @@ fn write_members(out: &mut Vec<u8>, set: SetRef<'_>, compression: Compression) {
 }
 
 /// Skips a set in `input` without decoding it.
-pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(crate) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     if kind == EXPIRING {
         take_array::<8>(input)?;
     }
@@ -98,7 +98,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
 }
 
 /// Reads a set from `input`.
-pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let limits = &encodings.set;
     let draft = match kind {
         PLAIN => read_members(input, max_string_bytes, limits)?,

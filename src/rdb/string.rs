@@ -43,7 +43,7 @@ thread_local! {
 
 /// Appends an integer as a string, in the shortest encoding, as Redis chooses it.
 #[inline]
-pub fn write_number(out: &mut Vec<u8>, value: i64) {
+pub(crate) fn write_number(out: &mut Vec<u8>, value: i64) {
     if !write_int(out, value) {
         write_plain(out, itoa::Buffer::new().format(value).as_bytes());
     }
@@ -51,7 +51,7 @@ pub fn write_number(out: &mut Vec<u8>, value: i64) {
 
 /// Appends a string, in the shortest encoding, as Redis chooses it.
 #[inline]
-pub fn write_bytes(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
+pub(crate) fn write_bytes(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     if bytes.len() <= MAX_INT32_CHARS && parse_i64(bytes).is_some_and(|value| write_int(out, value)) {
         return;
     }
@@ -134,12 +134,12 @@ fn within(len: u64, max: u64) -> Result<usize, Reason> {
 
 /// Skips a string of at most `max_bytes` in `input` without decoding it.
 #[inline]
-pub fn skip(input: &mut &[u8], max_bytes: u64) -> Result<(), Reason> {
+pub(crate) fn skip(input: &mut &[u8], max_bytes: u64) -> Result<(), Reason> {
     Stored::take(input, max_bytes).map(drop)
 }
 
 /// Reads a string value of at most `max_bytes` from `input`. A string that parses as an integer becomes [`Value::Int`].
-pub fn read(input: &mut &[u8], max_bytes: u64) -> Result<Value, Reason> {
+pub(crate) fn read(input: &mut &[u8], max_bytes: u64) -> Result<Value, Reason> {
     let bytes = match Stored::take(input, max_bytes)? {
         Stored::Int(number) => return Ok(Value::Int(number.into())),
         Stored::Plain(bytes) => match parse_i64(bytes) {
@@ -153,7 +153,7 @@ pub fn read(input: &mut &[u8], max_bytes: u64) -> Result<Value, Reason> {
 
 /// Reads a string of at most `max_bytes` from `input` as bytes.
 #[inline]
-pub fn read_text<'a>(input: &mut &'a [u8], max_bytes: u64) -> Result<Text<'a>, Reason> {
+pub(crate) fn read_text<'a>(input: &mut &'a [u8], max_bytes: u64) -> Result<Text<'a>, Reason> {
     Ok(match Stored::take(input, max_bytes)? {
         Stored::Plain(bytes) => Text::Borrowed(bytes),
         Stored::Int(number) => Text::Number(NumberText::new(number)),

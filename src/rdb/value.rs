@@ -8,7 +8,7 @@ use super::{Reason, hash, list, set, stream, zset};
 use crate::types::value::{Kind, StrRef, Value, ValueRef};
 use crate::types::{Encodings, Object};
 
-pub const STRING: u8 = 0;
+pub(crate) const STRING: u8 = 0;
 
 /// Returns the type bytes that are read as a value of this kind.
 const fn type_bytes(kind: Kind) -> &'static [u8] {
@@ -39,7 +39,7 @@ static KIND_BY_TYPE_BYTE: [Option<Kind>; 256] = {
 };
 
 /// Returns the name of a type byte, or `None` if no version up to [`super::MAX_READ_VERSION`] writes it.
-pub fn type_name(kind: u8) -> Option<&'static str> {
+pub(crate) fn type_name(kind: u8) -> Option<&'static str> {
     match (KIND_BY_TYPE_BYTE[usize::from(kind)], kind) {
         (Some(Kind::Zset), _) => Some("sorted set"),
         (Some(known), _) => Some(known.name()),
@@ -56,13 +56,13 @@ fn value_kind(kind: u8) -> Result<Kind, Reason> {
 
 /// Fails unless values of this type can be read.
 #[inline]
-pub fn check(kind: u8) -> Result<(), Reason> {
+pub(crate) fn check(kind: u8) -> Result<(), Reason> {
     value_kind(kind).map(drop)
 }
 
 /// Returns the RDB type byte of a value.
 #[inline]
-pub fn type_of(value: ValueRef<'_>) -> u8 {
+pub(crate) fn type_of(value: ValueRef<'_>) -> u8 {
     match value {
         ValueRef::Str(_) => STRING,
         ValueRef::Packed(Kind::List, _) | ValueRef::Object(Object::List(_)) => list::QUICKLIST_2,
@@ -81,7 +81,7 @@ pub fn type_of(value: ValueRef<'_>) -> u8 {
 
 /// Appends a value, without its type.
 #[inline]
-pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
+pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
     match value {
         ValueRef::Str(StrRef::Int(number)) => string::write_number(out, number),
         ValueRef::Str(StrRef::Inline(bytes)) => string::write_bytes(out, bytes, compression),
@@ -103,7 +103,7 @@ pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
 
 /// Consumes a value from `input` without decoding it, and returns its bytes.
 #[inline]
-pub fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result<&'a [u8], Reason> {
+pub(crate) fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result<&'a [u8], Reason> {
     let all = *input;
     match value_kind(kind)? {
         Kind::String => string::skip(input, max_string_bytes)?,
@@ -117,7 +117,7 @@ pub fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result
 }
 
 /// Reads a value from `input`.
-pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     match value_kind(kind)? {
         Kind::String => string::read(input, max_string_bytes),
         Kind::Set => set::read(kind, input, max_string_bytes, encodings),

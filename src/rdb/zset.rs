@@ -21,9 +21,9 @@ const ZIPLIST: u8 = 12;
 const LISTPACK: u8 = 17;
 
 /// The RDB type byte of a compact sorted set.
-pub const PACKED: u8 = LISTPACK;
+pub(super) const PACKED: u8 = LISTPACK;
 /// The RDB type byte of a full sorted set. As in Redis, members are written from the highest score to the lowest.
-pub const ZSET_2: u8 = BINARY_SCORES;
+pub(super) const ZSET_2: u8 = BINARY_SCORES;
 
 const SCORE_BYTES: usize = size_of::<f64>();
 /// Special values of the length byte of a text score.
@@ -32,7 +32,7 @@ const INFINITY: u8 = 254;
 const MINUS_INFINITY: u8 = 255;
 
 /// Skips a sorted set in `input` without decoding it.
-pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     match kind {
         ZIPLIST | LISTPACK => return string::skip(input, max_string_bytes),
         TEXT_SCORES | BINARY_SCORES => {}
@@ -50,7 +50,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
 }
 
 /// Reads a sorted set from `input`.
-pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     match kind {
         TEXT_SCORES => read_plain(input, max_string_bytes, encodings.zset, read_text_score),
         BINARY_SCORES => read_plain(input, max_string_bytes, encodings.zset, read_binary_score),
@@ -179,7 +179,7 @@ fn compact_if_sorted<'a>(items: impl Iterator<Item = Item<'a>>) -> Result<Option
 }
 
 /// Appends a compact sorted set.
-pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
+pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     let mut listpack = Vec::with_capacity(2 * bytes.len());
     let mut writer = ListpackWriter::new(&mut listpack);
     for entry in compact::entries(bytes) {
@@ -195,7 +195,7 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
 }
 
 /// Appends a full sorted set.
-pub fn write(out: &mut Vec<u8>, zset: &Zset, compression: Compression) {
+pub(super) fn write(out: &mut Vec<u8>, zset: &Zset, compression: Compression) {
     length::write(out, zset.len() as u64);
     for element in zset.descending(0..zset.len()) {
         string::write_bytes(out, element.name(), compression);

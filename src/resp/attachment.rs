@@ -22,7 +22,7 @@ use super::writer::{Out, Proto, Writer};
 use crate::types::rng::Rng;
 
 /// Bytes generated at a time: enough to keep a fast reader busy, and roughly a tenth of a millisecond of work.
-pub const PIECE_BYTES: usize = 64 * 1024;
+pub(crate) const PIECE_BYTES: usize = 64 * 1024;
 /// The size at which a pool is full: about 40,000 short members.
 pub const POOL_BYTES: usize = 1024 * 1024;
 

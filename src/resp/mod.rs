@@ -11,12 +11,12 @@ mod args;
 mod attachment;
 mod double;
 pub mod parser;
-pub mod reply;
+pub(crate) mod reply;
 mod writer;
 
 pub use args::{Args, OwnedArgs, Span};
 #[cfg(test)]
-pub use attachment::PIECE_BYTES;
+pub(crate) use attachment::PIECE_BYTES;
 pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
 pub use double::DoubleText;
 #[cfg(test)]

@@ -3,12 +3,12 @@
 //! A reply is parsed once it has fully arrived. Its length, number of elements and nesting depth are bounded.
 
 /// The maximum size of a reply. INFO replies take a few kilobytes.
-pub const MAX_REPLY_BYTES: usize = 1 << 20;
+pub(crate) const MAX_REPLY_BYTES: usize = 1 << 20;
 const MAX_PARTS: usize = 4096;
 const MAX_DEPTH: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub(crate) enum Reply {
     Simple(String),
     Error(String),
     Int(i64),
@@ -19,7 +19,7 @@ pub enum Reply {
 
 impl Reply {
     /// Returns the text of a simple or bulk string.
-    pub fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Reply::Simple(text) => Some(text),
             Reply::Bulk(bytes) => std::str::from_utf8(bytes).ok(),
@@ -30,10 +30,10 @@ impl Reply {
 
 /// The input is not a valid reply, or exceeds a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InvalidReply;
+pub(crate) struct InvalidReply;
 
 /// Returns the first reply in `input` and its length, or `None` if it is incomplete.
-pub fn parse(input: &[u8]) -> Result<Option<(Reply, usize)>, InvalidReply> {
+pub(crate) fn parse(input: &[u8]) -> Result<Option<(Reply, usize)>, InvalidReply> {
     let mut rest = input;
     let reply = read(&mut rest, MAX_DEPTH)?;
     if reply.is_none() && input.len() >= MAX_REPLY_BYTES {

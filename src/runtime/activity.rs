@@ -12,7 +12,7 @@ const GATHER_FROM: u32 = 16;
 /// The number of events that a sleep waits for after the first.
 const GATHER_EVENTS: u32 = 3;
 
-pub struct Activity {
+pub(super) struct Activity {
     window: u32,
     began: Instant,
     /// Connections active in this window. `before` is the count for the previous window.
@@ -21,14 +21,14 @@ pub struct Activity {
 }
 
 impl Activity {
-    pub fn new() -> Activity {
+    pub(super) fn new() -> Activity {
         // A new socket's last window is 0. Start at 1, so that its first input is counted.
         Activity { window: 1, began: Instant::now(), active: 0, before: 0 }
     }
 
     /// Records input on a connection. `seen` is the window of the connection's previous input.
     #[inline]
-    pub fn record_input(&mut self, seen: &mut u32) {
+    pub(super) fn record_input(&mut self, seen: &mut u32) {
         if *seen != self.window {
             *seen = self.window;
             self.active += 1;
@@ -36,7 +36,7 @@ impl Activity {
     }
 
     /// Returns how many events the next sleep should wait for after the first.
-    pub fn gather(&mut self, now: Instant) -> u32 {
+    pub(super) fn gather(&mut self, now: Instant) -> u32 {
         if now.saturating_duration_since(self.began) >= WINDOW {
             self.window = self.window.wrapping_add(1);
             self.began = now;

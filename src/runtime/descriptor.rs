@@ -7,20 +7,20 @@ use std::os::fd::{OwnedFd, RawFd};
 use socket2::SockRef;
 
 /// Shuts down a connection in both directions while its descriptor is still in use.
-pub fn hang_up(fd: RawFd) {
+pub(super) fn hang_up(fd: RawFd) {
     // SAFETY: the call only looks up the descriptor. It fails harmlessly if the socket is not connected.
     unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
 }
 
 /// Shuts down the receiving side, so that reads return EOF after the data already received.
-pub fn shutdown_read(fd: RawFd) {
+pub(super) fn shutdown_read(fd: RawFd) {
     // SAFETY: the call only looks up the descriptor. It fails harmlessly if the connection is gone.
     unsafe { libc::shutdown(fd, libc::SHUT_RD) };
 }
 
 /// Sends as much as fits without blocking, and returns the byte count. On a broken connection all bytes count as sent,
 /// and the next read reports the error.
-pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
+pub(super) fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
     const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
     // SAFETY: `bytes` outlives the call.
     let sent = unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), FLAGS) };
@@ -32,14 +32,14 @@ pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
 }
 
 /// Shuts down a listener whose descriptor is still in use.
-pub fn stop_accepting(fd: &OwnedFd) {
+pub(super) fn stop_accepting(fd: &OwnedFd) {
     // Fails only if the listener has already stopped accepting.
     let _ = SockRef::from(fd).shutdown(Shutdown::Both);
 }
 
 /// Returns whether an accept error is transient, such as a client that aborted, so that accepting can continue without
 /// a pause.
-pub fn is_transient_accept_error(error: &io::Error) -> bool {
+pub(super) fn is_transient_accept_error(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     matches!(code, Some(libc::ECONNABORTED | libc::EPROTO | libc::EPERM | libc::EINTR | libc::EAGAIN))
 }

@@ -5,7 +5,7 @@ const RESERVED_FILES: u64 = 32;
 
 /// Raises the open-file limit to what `maxclients` clients and `shards` shards need. The error message is meant for the
 /// user.
-pub fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
+pub(crate) fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
     let reserved = reserved(shards);
     let served = raise_limit(u64::from(maxclients) + reserved).saturating_sub(reserved);
     if served >= maxclients.into() {
@@ -15,12 +15,12 @@ pub fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
 }
 
 /// Returns the number of descriptors not available to clients, given `shards` shards and the control executor.
-pub fn reserved(shards: usize) -> u64 {
+pub(crate) fn reserved(shards: usize) -> u64 {
     RESERVED_FILES + (shards as u64 + 1) * super::FILES_PER_EXECUTOR
 }
 
 /// Raises the open-file limit towards `wanted` as far as allowed, and returns the resulting limit.
-pub fn raise_limit(wanted: u64) -> u64 {
+pub(crate) fn raise_limit(wanted: u64) -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: fills and reads a live local.
     unsafe {

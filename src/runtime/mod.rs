@@ -15,7 +15,7 @@
 
 mod activity;
 mod descriptor;
-pub mod file_limit;
+pub(crate) mod file_limit;
 mod io;
 pub mod limits;
 mod mailbox;
@@ -25,11 +25,11 @@ mod ring;
 mod signal;
 mod socket;
 mod start;
-pub mod task;
+pub(crate) mod task;
 #[cfg(test)]
-pub mod testing;
+pub(crate) mod testing;
 mod threads;
-pub mod time_slice;
+pub(crate) mod time_slice;
 mod transport;
 mod worker;
 

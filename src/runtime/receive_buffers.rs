@@ -16,7 +16,7 @@ use super::limits::{FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS
 use crate::base::sys;
 
 /// The buffers of one executor. Dropping this does not unmap them: the kernel may write to them until the process ends.
-pub struct ReceiveBuffers {
+pub(super) struct ReceiveBuffers {
     /// The entries that the kernel reads, at the start of the mapping. The tail is in the first one's `resv` field.
     entries: NonNull<BufRingEntry>,
     memory: NonNull<u8>,
@@ -27,10 +27,10 @@ pub struct ReceiveBuffers {
 
 /// The page-aligned address of the [`RECEIVE_BUFFERS`] entries that a ring registers.
 #[derive(Clone, Copy)]
-pub struct BufferTable(u64);
+pub(super) struct BufferTable(u64);
 
 impl BufferTable {
-    pub fn address(self) -> u64 {
+    pub(super) fn address(self) -> u64 {
         self.0
     }
 }
@@ -45,7 +45,7 @@ fn mapping_bytes() -> usize {
 }
 
 impl ReceiveBuffers {
-    pub fn new() -> io::Result<ReceiveBuffers> {
+    pub(super) fn new() -> io::Result<ReceiveBuffers> {
         let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
         // SAFETY: a new anonymous mapping, at an address that the kernel chooses.
         let start = unsafe { libc::mmap(ptr::null_mut(), mapping_bytes(), access, kind, -1, 0) };
@@ -60,13 +60,13 @@ impl ReceiveBuffers {
         Ok(buffers)
     }
 
-    pub fn table(&self) -> BufferTable {
+    pub(super) fn table(&self) -> BufferTable {
         BufferTable(self.entries.as_ptr() as u64)
     }
 
     /// Doubles the number of buffers in circulation, up to [`RECEIVE_BUFFERS`].
     #[cold]
-    pub fn circulate_more(&mut self) {
+    pub(super) fn circulate_more(&mut self) {
         let wanted = (self.circulating * 2).clamp(FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFERS);
         (self.circulating..wanted).for_each(|id| self.give_back(id));
         self.circulating = wanted;
@@ -75,20 +75,20 @@ impl ReceiveBuffers {
 
     /// # Safety
     /// No receive has been submitted to a ring that has these buffers, and none will be.
-    pub unsafe fn unmap(self) {
+    pub(super) unsafe fn unmap(self) {
         // SAFETY: mapped by `new` with this length. The kernel reads entries and writes buffers only for a receive.
         unsafe { libc::munmap(self.entries.as_ptr().cast(), mapping_bytes()) };
     }
 
     /// Returns the first `len` bytes of buffer `id`, which a completion has just named.
-    pub fn get(&self, id: u16, len: usize) -> &[u8] {
+    pub(super) fn get(&self, id: u16, len: usize) -> &[u8] {
         assert!(id < RECEIVE_BUFFERS && len <= RECEIVE_BUFFER_BYTES);
         // SAFETY: in range, and the kernel does not write to a buffer between its completion and `publish`.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr().add(id as usize * RECEIVE_BUFFER_BYTES), len) }
     }
 
     /// Queues buffer `id` for the kernel; [`ReceiveBuffers::publish`] makes it visible.
-    pub fn give_back(&mut self, id: u16) {
+    pub(super) fn give_back(&mut self, id: u16) {
         assert!(id < RECEIVE_BUFFERS);
         let index = self.tail & (RECEIVE_BUFFERS - 1);
         // SAFETY: the index is in range; the kernel reads the entry only once the tail has passed it. Only address,
@@ -103,7 +103,7 @@ impl ReceiveBuffers {
     }
 
     /// Makes all returned buffers visible to the kernel.
-    pub fn publish(&mut self) {
+    pub(super) fn publish(&mut self) {
         // SAFETY: the tail is a 16-bit field of the first entry, shared with the kernel.
         unsafe {
             let tail = BufRingEntry::tail(self.entries.as_ptr()) as *const AtomicU16;

@@ -16,12 +16,12 @@ use super::limits::{COMPLETION_ENTRIES, RECEIVE_BUFFERS, RING_ENTRIES, SMALL_COM
 use super::receive_buffers::BufferTable;
 
 /// The buffer group that every receive of a ring draws from.
-pub const BUFFER_GROUP: u16 = 0;
+pub(super) const BUFFER_GROUP: u16 = 0;
 
 /// The longest time by which coalescing may delay the first completion.
 const GATHER_WAIT_US: u32 = 25;
 
-pub struct Ring {
+pub(super) struct Ring {
     uring: IoUring,
     /// Whether the kernel can wait briefly for several completions and then settle for the first one (Linux 6.12).
     can_gather: bool,
@@ -32,7 +32,7 @@ pub struct Ring {
 
 /// The size of a ring's queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
+pub(super) enum Size {
     /// Enough for listeners and wake-ups.
     Small,
     Full,
@@ -40,14 +40,14 @@ pub enum Size {
 
 /// How long [`Ring::enter`] may wait.
 #[derive(Clone, Copy, Debug)]
-pub enum Wait {
+pub(super) enum Wait {
     No,
     Event,
     EventOr(Duration),
 }
 
 impl Ring {
-    pub fn new(size: Size) -> io::Result<Ring> {
+    pub(super) fn new(size: Size) -> io::Result<Ring> {
         let (submissions, completions) = match size {
             Size::Small => (SMALL_RING_ENTRIES, SMALL_COMPLETION_ENTRIES),
             Size::Full => (RING_ENTRIES, COMPLETION_ENTRIES),
@@ -72,14 +72,14 @@ impl Ring {
     /// # Safety
     /// The buffers must stay mapped while this ring may receive. If this ring receives into them, no other ring may
     /// ever do so.
-    pub unsafe fn register(&self, table: BufferTable) -> io::Result<()> {
+    pub(super) unsafe fn register(&self, table: BufferTable) -> io::Result<()> {
         // SAFETY: the table is page-aligned and has `RECEIVE_BUFFERS` entries. The caller guarantees the rest.
         unsafe {
             self.uring.submitter().register_buf_ring_with_flags(table.address(), RECEIVE_BUFFERS, BUFFER_GROUP, 0)
         }
     }
 
-    pub fn fd(&self) -> RawFd {
+    pub(super) fn fd(&self) -> RawFd {
         self.uring.as_raw_fd()
     }
 
@@ -87,7 +87,7 @@ impl Ring {
     ///
     /// # Safety
     /// Memory that `entry` points to stays valid and unaliased until its completion has been seen.
-    pub unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
+    pub(super) unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
         loop {
             // SAFETY: guaranteed by the caller.
             if unsafe { self.uring.submission().push(entry) }.is_ok() {
@@ -105,7 +105,7 @@ impl Ring {
     /// Submits the pushed entries, runs the kernel's deferred work, and waits for a completion according to `wait`.
     ///
     /// The wait is for `1 + gather` completions during the first [`GATHER_WAIT_US`], and for any completion after that.
-    pub fn enter(&mut self, wait: Wait, gather: u32) -> io::Result<()> {
+    pub(super) fn enter(&mut self, wait: Wait, gather: u32) -> io::Result<()> {
         let timespec;
         let mut args = match wait {
             Wait::EventOr(limit) => {
@@ -135,12 +135,12 @@ impl Ring {
     }
 
     /// Takes the next completion.
-    pub fn next(&mut self) -> Option<cqueue::Entry> {
+    pub(super) fn next(&mut self) -> Option<cqueue::Entry> {
         self.uring.completion().next()
     }
 
     /// Returns the number of completions waiting to be taken.
-    pub fn completions(&mut self) -> usize {
+    pub(super) fn completions(&mut self) -> usize {
         self.uring.completion().len()
     }
 }

@@ -20,7 +20,7 @@ use super::transport::Layer;
 use crate::resp::{Attachment, Out};
 
 /// The state of a socket's receiving side.
-pub enum Receiving {
+pub(super) enum Receiving {
     Idle,
     /// Receiving continuously.
     Armed,
@@ -36,7 +36,7 @@ pub enum Receiving {
 }
 
 /// A send in flight.
-pub struct Sending {
+pub(super) struct Sending {
     out: Out,
     /// The number of bytes sent from `out.buf`.
     sent: usize,
@@ -55,7 +55,7 @@ pub struct Sending {
 }
 
 /// The data for the next send operation.
-pub enum Outgoing<'a> {
+pub(super) enum Outgoing<'a> {
     Bytes(&'a [u8]),
     /// Several buffers for one `sendmsg`.
     Gathered(&'a libc::msghdr),
@@ -64,7 +64,7 @@ pub enum Outgoing<'a> {
 /// The readiness that epoll has reported for a socket. Edge-triggered events are reported only once, so they must be
 /// remembered.
 #[derive(Clone, Copy, Default)]
-pub struct Readiness {
+pub(super) struct Readiness {
     /// There may be something to receive.
     pub readable: bool,
     /// Whether a short read may have left something pending: the end of the stream, an error or urgent data.
@@ -75,7 +75,7 @@ pub struct Readiness {
     pub blocked: bool,
 }
 
-pub struct Socket {
+pub(super) struct Socket {
     pub fd: RawFd,
     pub generation: u32,
     pub receiving: Receiving,
@@ -96,7 +96,7 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub fn new(fd: RawFd, generation: u32) -> Socket {
+    pub(super) fn new(fd: RawFd, generation: u32) -> Socket {
         Socket {
             fd,
             generation,
@@ -113,17 +113,17 @@ impl Socket {
     }
 
     /// Returns a placeholder socket that has no descriptor and is never used.
-    pub fn closed() -> Socket {
+    pub(super) fn closed() -> Socket {
         Socket { closing: true, ..Socket::new(-1, 0) }
     }
 
-    pub fn as_fd(&self) -> BorrowedFd<'_> {
+    pub(super) fn as_fd(&self) -> BorrowedFd<'_> {
         // SAFETY: the socket owns the descriptor. This is never called on a socket without one.
         unsafe { BorrowedFd::borrow_raw(self.fd) }
     }
 
     /// Begins to receive into the spare capacity of `buffer`, up to `max` bytes.
-    pub fn receive_into(&mut self, buffer: Vec<u8>, max: usize) {
+    pub(super) fn receive_into(&mut self, buffer: Vec<u8>, max: usize) {
         // A second receive would free the previous buffer while the kernel writes to it.
         assert!(matches!(self.receiving, Receiving::Idle), "a second receive on a socket");
         debug_assert!(max > 0 && buffer.capacity() > buffer.len());
@@ -131,7 +131,7 @@ impl Socket {
     }
 
     /// Returns the memory that the pending [`Socket::receive_into`] may write to.
-    pub fn receive_space(&mut self) -> &mut [MaybeUninit<u8>] {
+    pub(super) fn receive_space(&mut self) -> &mut [MaybeUninit<u8>] {
         match &mut self.receiving {
             Receiving::Into { buffer, max } => {
                 let spare = buffer.spare_capacity_mut();
@@ -146,7 +146,7 @@ impl Socket {
     ///
     /// # Safety
     /// The kernel must have written `received` bytes to the spare capacity.
-    pub unsafe fn received_into(&mut self, received: usize) -> Option<Vec<u8>> {
+    pub(super) unsafe fn received_into(&mut self, received: usize) -> Option<Vec<u8>> {
         match mem::replace(&mut self.receiving, Receiving::Idle) {
             Receiving::Into { mut buffer, .. } => {
                 // SAFETY: guaranteed by the caller.
@@ -162,7 +162,7 @@ impl Socket {
 
     /// Starts sending `out`, which the socket owns until [`Socket::sent`] returns it. With `quiet`, the completion is
     /// not urgent.
-    pub fn send(&mut self, out: Out, quiet: bool) {
+    pub(super) fn send(&mut self, out: Out, quiet: bool) {
         debug_assert!(!out.is_empty());
         // A second send would free the previous send's bytes while the kernel reads them.
         assert!(self.sending.is_none(), "a second send on a socket");
@@ -173,7 +173,7 @@ impl Socket {
     }
 
     /// Returns whether sending `bytes` more bytes completes a quiet send.
-    pub fn ends_quietly(&self, bytes: usize) -> bool {
+    pub(super) fn ends_quietly(&self, bytes: usize) -> bool {
         let is_rest = |sending: &Sending| {
             let bytes = if self.layer.is_some() { sending.plaintext_sent(bytes) } else { bytes };
             sending.out.attached.is_empty() && sending.sent + bytes == sending.out.buf.len()
@@ -183,7 +183,7 @@ impl Socket {
 
     /// Returns the data to send next, if sending is possible. It returns the same data until [`Socket::sent`] is
     /// called.
-    pub fn outgoing(&mut self) -> Option<Outgoing<'_>> {
+    pub(super) fn outgoing(&mut self) -> Option<Outgoing<'_>> {
         let sending = self.sending.as_mut()?;
         match &mut self.layer {
             None => Some(sending.next()),
@@ -194,7 +194,7 @@ impl Socket {
 
     /// Records that `bytes` were sent on the wire. Returns the corresponding plaintext byte count, and the emptied
     /// buffer if the send is complete.
-    pub fn sent(&mut self, mut bytes: usize) -> (usize, Option<Out>) {
+    pub(super) fn sent(&mut self, mut bytes: usize) -> (usize, Option<Out>) {
         let Some(sending) = &mut self.sending else { return (bytes, Some(Out::default())) };
         if self.layer.is_some() {
             let plain = sending.plaintext_sent(bytes);
@@ -206,12 +206,12 @@ impl Socket {
     }
 
     /// Returns the number of bytes held for the send in flight.
-    pub fn held_bytes(&self) -> usize {
+    pub(super) fn held_bytes(&self) -> usize {
         self.sending.as_ref().map_or(0, |sending| sending.held_bytes())
     }
 
     /// Takes back the buffer of a send that has ended.
-    pub fn take_send(&mut self) -> Out {
+    pub(super) fn take_send(&mut self) -> Out {
         let Some(mut sending) = self.sending.take() else { return Out::default() };
         let mut out = mem::take(&mut sending.out);
         out.clear();
@@ -220,18 +220,18 @@ impl Socket {
     }
 
     /// Returns whether the kernel still holds memory of this socket or a reference to it.
-    pub fn busy(&self) -> bool {
+    pub(super) fn busy(&self) -> bool {
         !matches!(self.receiving, Receiving::Idle) || self.sending.is_some() || self.connecting.is_some()
     }
 
     /// Returns whether the service is waiting for a receive.
-    pub fn is_receiving(&self) -> bool {
+    pub(super) fn is_receiving(&self) -> bool {
         !matches!(self.receiving, Receiving::Idle)
             || self.layer.as_ref().is_some_and(|layer| layer.into.is_some() || layer.connecting)
     }
 
     /// Sends the transport's close notification, unless a send is in flight.
-    pub fn close_transport(&mut self) {
+    pub(super) fn close_transport(&mut self) {
         let Some(layer) = &mut self.layer else { return };
         if !layer.is_open {
             // Drop a send that waits for a handshake that will never finish.
@@ -243,7 +243,7 @@ impl Socket {
     }
 
     /// Frees memory that an idle connection does not need.
-    pub fn free_send_buffer(&mut self) {
+    pub(super) fn free_send_buffer(&mut self) {
         self.spare = None;
     }
 }

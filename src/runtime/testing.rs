@@ -14,33 +14,33 @@ use crate::resp::{Attachment, Pool, Proto, RandomDraws};
 use crate::types::rng::Rng;
 
 /// Returns connected I/O for the control executor and `shards` shards. None of them ever sleeps.
-pub fn mesh<M>(shards: usize) -> io::Result<Vec<Io<M>>> {
+pub(crate) fn mesh<M>(shards: usize) -> io::Result<Vec<Io<M>>> {
     let ends = mailbox::mesh(shards)?;
     ends.into_iter().map(|mailboxes| Ok(Io::new(DriverKind::Epoll, mailboxes)?.0)).collect()
 }
 
-pub fn core<S: Service>(service: S, io: Io<S::Message>) -> Rc<Core<S>> {
+pub(crate) fn core<S: Service>(service: S, io: Io<S::Message>) -> Rc<Core<S>> {
     Rc::new(Core { service: RefCell::new(service), io: RefCell::new(io), tasks: Tasks::default() })
 }
 
 /// Takes the next message from an executor, if one has arrived.
-pub fn take<M>(io: &mut Io<M>, from: ExecutorId) -> Option<M> {
+pub(crate) fn take<M>(io: &mut Io<M>, from: ExecutorId) -> Option<M> {
     io.mailboxes.adopt_queues();
     io.mailboxes.take(from)
 }
 
 /// Returns whether a message has arrived from any executor.
-pub fn has_mail<M>(io: &Io<M>) -> bool {
+pub(crate) fn has_mail<M>(io: &Io<M>) -> bool {
     io.mailboxes.waiting()
 }
 
 /// Flushes the posted messages.
-pub fn flush<M>(io: &mut Io<M>) {
+pub(crate) fn flush<M>(io: &mut Io<M>) {
     io.flush_messages();
 }
 
 /// Runs the ready tasks of `core`. Returns whether there were any.
-pub fn run_tasks<S: Service>(core: &Core<S>) -> bool {
+pub(crate) fn run_tasks<S: Service>(core: &Core<S>) -> bool {
     core.tasks.wake_due(Instant::now());
     let mut any = false;
     while core.tasks.run_ready() {
@@ -50,24 +50,24 @@ pub fn run_tasks<S: Service>(core: &Core<S>) -> bool {
 }
 
 /// The I/O and receive buffers of an executor without a service.
-pub struct TestExecutor {
+pub(crate) struct TestExecutor {
     pub io: Io<()>,
     buffers: Buffers,
 }
 
 impl TestExecutor {
-    pub fn new(kind: DriverKind) -> io::Result<TestExecutor> {
+    pub(crate) fn new(kind: DriverKind) -> io::Result<TestExecutor> {
         let (io, buffers) = Io::new(kind, mailbox::mesh(0)?.remove(0))?;
         Ok(TestExecutor { io, buffers })
     }
 
     /// Returns one instance for each driver that this machine supports.
-    pub fn with_each_driver() -> impl Iterator<Item = TestExecutor> {
+    pub(crate) fn with_each_driver() -> impl Iterator<Item = TestExecutor> {
         drivers().map(|kind| TestExecutor::new(kind).expect("a driver"))
     }
 
     /// Sleeps until there are events, and delivers them.
-    pub fn tick(&mut self, deliver: impl FnMut(&mut Io<()>, Event<'_>)) {
+    pub(crate) fn tick(&mut self, deliver: impl FnMut(&mut Io<()>, Event<'_>)) {
         let has_events = self.io.hand_over();
         self.io.enter(if has_events { Wait::No } else { Wait::Event }).expect("the kernel");
         reactor::deliver_events(&mut self.io, &mut self.buffers, deliver);
@@ -75,7 +75,7 @@ impl TestExecutor {
 }
 
 /// Returns the drivers that this machine supports.
-pub fn drivers() -> impl Iterator<Item = DriverKind> {
+pub(crate) fn drivers() -> impl Iterator<Item = DriverKind> {
     let has_io_uring = Ring::new(Size::Small).is_ok();
     if !has_io_uring {
         crate::skip::skip_part("this host has no io_uring, so only epoll is tested");
@@ -84,7 +84,7 @@ pub fn drivers() -> impl Iterator<Item = DriverKind> {
 }
 
 /// Returns an attachment that generates `count` numbers while it is being sent.
-pub fn draws(count: u64) -> Attachment {
+pub(crate) fn draws(count: u64) -> Attachment {
     let mut pool = Pool::new(Proto::Resp2);
     [1, 22, 333].into_iter().for_each(|number| pool.add(|out| out.int(number)));
     Attachment::Generated(Box::new(RandomDraws::new(pool, count, Rng::new(1))))

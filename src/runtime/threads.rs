@@ -31,7 +31,7 @@ const TRIAL_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// Why a thread with its executor could not be started.
 #[derive(Debug)]
-pub enum SpawnError {
+pub(super) enum SpawnError {
     Thread(io::Error),
     /// glommio could not get its rings or descriptors.
     Executor(io::Error),
@@ -45,10 +45,10 @@ thread_local! {
 }
 
 /// A thread that runs a job. Its result is `None` only if [`spawn`] has failed.
-pub type Thread<T> = JoinHandle<Option<T>>;
+pub(super) type Thread<T> = JoinHandle<Option<T>>;
 
 /// Runs `job` on a new thread, pinned to `cpu` if given. Returns once the thread has acquired all its resources.
-pub fn spawn<T: Send + 'static>(
+pub(super) fn spawn<T: Send + 'static>(
     kind: DriverKind,
     name: &str,
     cpu: Option<usize>,

@@ -12,7 +12,7 @@ const SERVING_NANOS: u64 = 300_000;
 
 /// The kind of work that a thread does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub(crate) enum Work {
     /// Answers clients.
     Serving,
     /// Work that is not latency-sensitive. It uses the kernel's default slice.
@@ -35,7 +35,7 @@ struct Attributes {
 }
 
 /// Sets this thread's time slice for `work`. Threads with a policy other than `SCHED_OTHER` are left unchanged.
-pub fn set(work: Work) -> io::Result<()> {
+pub(crate) fn set(work: Work) -> io::Result<()> {
     let mut attributes = Attributes::default();
     // SAFETY: the kernel writes at most `size` bytes to the structure, and any bit pattern is valid for it.
     let got = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &mut attributes, size_of::<Attributes>(), 0) };

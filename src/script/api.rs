@@ -15,7 +15,7 @@ const MAX_LOG_BYTES: usize = 64 << 10;
 const HASH_CHUNK_BYTES: usize = 64 << 10;
 
 /// Pushes the `redis` table for the given kind of code.
-pub unsafe fn push_table(l: State, kind: Kind) {
+pub(super) unsafe fn push_table(l: State, kind: Kind) {
     let set_numbers = |numbers: &[(&CStr, u32)]| {
         // SAFETY: called only while the new table is on top.
         unsafe {

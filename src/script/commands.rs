@@ -19,7 +19,7 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Engine {
     /// Runs SCRIPT LOAD, EXISTS, FLUSH, SHOW or DEBUG. The caller has checked the arity.
-    pub fn script_command(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    pub(crate) fn script_command(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
         match &args.get(1).to_ascii_lowercase()[..] {
             b"load" => {
                 let body = args.get(2);
@@ -48,7 +48,7 @@ impl Engine {
 
     /// Runs FUNCTION LOAD, DELETE, LIST, DUMP, RESTORE or FLUSH. The caller has checked the arity. Only one writing
     /// subcommand may run at a time on a node.
-    pub fn function_command(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    pub(crate) fn function_command(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
         match &args.get(1).to_ascii_lowercase()[..] {
             b"list" => return list(&self.registry.libraries(), args, out),
             b"dump" => out.bulk(&dump(&self.registry.libraries())),

@@ -23,7 +23,7 @@ const TICK_INSTRUCTIONS: usize = 10_000;
 const MIN_TICK_INSTRUCTIONS: usize = 200;
 const TICK_SCALE_BYTES: usize = 1 << 20;
 /// The cost of one loop iteration in a library function, in the unit that [`charge`] takes (bytes).
-pub const STEP: usize = 64;
+pub(super) const STEP: usize = 64;
 
 thread_local! {
     /// The context of the run that is currently executing.
@@ -31,7 +31,7 @@ thread_local! {
 }
 
 /// The reason why a run yields to the host before it ends.
-pub enum Suspension {
+pub(super) enum Suspension {
     Call,
     Check,
     Tick,
@@ -40,7 +40,7 @@ pub enum Suspension {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     #[default]
     Script,
     Function,
@@ -50,7 +50,7 @@ pub enum Kind {
 
 /// The state that is reset for each run.
 #[derive(Default)]
-pub struct Settings {
+pub(super) struct Settings {
     pub kind: Kind,
     /// The registry index of the function to run.
     pub function: c_int,
@@ -66,7 +66,7 @@ pub struct Settings {
 }
 
 #[derive(Default)]
-pub struct Buffers {
+pub(super) struct Buffers {
     /// The arguments of a `redis.call`. Afterwards the buffer is reused for the command's reply, if that has
     /// attachments and must be made contiguous.
     pub words: Vec<u8>,
@@ -76,14 +76,14 @@ pub struct Buffers {
 }
 
 /// An error that no `pcall` has caught.
-pub struct Failure {
+pub(super) struct Failure {
     pub message: Vec<u8>,
     /// The position as `source:line`.
     pub position: Option<Vec<u8>>,
     pub from_call: bool,
 }
 
-pub struct Context {
+pub(super) struct Context {
     pub vm: Rc<Vm>,
     pub thread: State,
     /// The registry reference that keeps `thread` alive.
@@ -106,14 +106,14 @@ pub struct Context {
 
 /// Returns the context of the current run. The caller must be executing inside a run.
 #[inline]
-pub unsafe fn current<'a>() -> &'a Context {
+pub(super) unsafe fn current<'a>() -> &'a Context {
     // SAFETY: the host points `CURRENT` at a run's context while that run executes.
     unsafe { &*CURRENT.get() }
 }
 
 impl Context {
     #[inline]
-    pub unsafe fn suspend(&self, l: State, why: Suspension) {
+    pub(super) unsafe fn suspend(&self, l: State, why: Suspension) {
         self.suspended_in.set(l);
         // SAFETY: the yielder is on this run's native stack, which is executing. After the switch back, `l` runs again.
         unsafe {
@@ -138,7 +138,7 @@ impl Context {
     }
 
     /// Ends the run in a way that the script cannot catch.
-    pub unsafe fn out_of_memory(&self, l: State) -> ! {
+    pub(super) unsafe fn out_of_memory(&self, l: State) -> ! {
         // SAFETY: by the contract in `script/mod.rs` no frame needs to be dropped, so the stack may be abandoned.
         unsafe { self.suspend(l, Suspension::OutOfMemory) };
         unreachable!("a run that is out of memory is not resumed")
@@ -149,7 +149,7 @@ impl Context {
 /// measures the work, and is subtracted from the budget until the next checkpoint. May suspend the run, and needs two
 /// free stack slots.
 #[inline]
-pub unsafe fn charge(l: State, bytes: usize) {
+pub(super) unsafe fn charge(l: State, bytes: usize) {
     // SAFETY: the caller is inside a run and allows a suspension here.
     unsafe {
         if current().vm.heap.spend(bytes) {
@@ -161,7 +161,7 @@ pub unsafe fn charge(l: State, bytes: usize) {
 /// Returns whether the native stack has room for a recursion. A depth limit alone is not enough: an `xpcall` handler
 /// runs on top of the frames that raised the error, and can start another recursion there.
 #[inline]
-pub unsafe fn may_recurse() -> bool {
+pub(super) unsafe fn may_recurse() -> bool {
     let marker = 0u8;
     // SAFETY: the caller is inside a run.
     (&raw const marker).addr() > unsafe { current() }.recursion_floor
@@ -169,7 +169,7 @@ pub unsafe fn may_recurse() -> bool {
 
 /// Enforces the memory limit, and yields so that the host can check the time.
 #[cold]
-pub unsafe fn checkpoint(l: State) {
+pub(super) unsafe fn checkpoint(l: State) {
     // SAFETY: `l` is the running thread of the current run, and only references live across the suspension.
     unsafe {
         let context = current();
@@ -183,7 +183,7 @@ pub unsafe fn checkpoint(l: State) {
 }
 
 #[inline]
-pub unsafe fn schedule_checkpoint(l: State, heap: &Heap) {
+pub(super) unsafe fn schedule_checkpoint(l: State, heap: &Heap) {
     // The hook must not raise errors, because Lua would run an `xpcall` handler with hooks disabled.
     unsafe extern "C-unwind" fn hook(l: State, _: *mut lua_Debug) {
         // SAFETY: the hook is set only on threads that execute inside a run, and Lua reserves stack slots for it.

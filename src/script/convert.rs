@@ -7,7 +7,7 @@ use crate::commands::c_string;
 use crate::resp::{DoubleText, Proto, Span, Writer};
 use crate::types::numbers::{as_integer, parse_i64};
 
-pub const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
+pub(super) const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
 /// The Lua stack slots needed per nesting level of a reply, including those that [`charge`] needs to suspend the run.
 const LEVEL_SLOTS: c_int = 8;
 /// The size limit of a command, because argument offsets have 32 bits.
@@ -15,7 +15,7 @@ const MAX_CALL_BYTES: usize = i32::MAX as usize;
 
 /// Moves all stack values into the context's buffers as a command. Returns an error message on failure.
 #[inline]
-pub unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static str> {
+pub(super) unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static str> {
     // SAFETY: the script owns the buffers, and this function does not suspend.
     let Buffers { words, spans, reply } = unsafe { &mut *context.buffers.get() };
     words.clear();
@@ -59,7 +59,7 @@ fn write_number(out: &mut Vec<u8>, number: f64) {
 
 /// Returns the host's reply to a call as one contiguous slice.
 #[inline]
-pub unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
+pub(super) unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
     // SAFETY: the script owns the buffers. The host does not access them during a tick.
     let Buffers { words, reply, .. } = unsafe { &mut *context.buffers.get() };
     if reply.attached.is_empty() {
@@ -90,7 +90,7 @@ pub unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
 }
 
 /// Parses one RESP value from `input` and pushes it.
-pub unsafe fn push_reply(l: State, input: &mut &[u8]) {
+pub(super) unsafe fn push_reply(l: State, input: &mut &[u8]) {
     let line_end = input.iter().position(|byte| *byte == b'\r').unwrap_or(input.len());
     // SAFETY: each arm pushes one value, and `check_nesting` reserves both stacks before each level of recursion.
     // `input` is in the context's buffers, which outlive a suspension.
@@ -183,7 +183,7 @@ unsafe fn malformed(l: State) -> ! {
 }
 
 /// Pushes the error table for `CODE message`. A single word is treated as a message with the code `ERR`.
-pub unsafe fn push_coded_error(l: State, text: &[u8]) {
+pub(super) unsafe fn push_coded_error(l: State, text: &[u8]) {
     let text = c_string(text);
     // SAFETY: `text` stays valid while it is copied, because nothing is popped and nothing suspends.
     unsafe {
@@ -194,12 +194,12 @@ pub unsafe fn push_coded_error(l: State, text: &[u8]) {
     }
 }
 
-pub unsafe fn push_error(l: State, message: &str) {
+pub(super) unsafe fn push_error(l: State, message: &str) {
     // SAFETY: the contract in `script/mod.rs` provides the four stack slots that this needs.
     unsafe { push_error_parts(l, b"ERR ", message.as_bytes()) };
 }
 
-pub unsafe fn raise_error(l: State, message: &str) -> ! {
+pub(super) unsafe fn raise_error(l: State, message: &str) -> ! {
     // SAFETY: `push_error` leaves the error value on top.
     unsafe {
         push_error(l, message);
@@ -223,14 +223,14 @@ unsafe fn push_error_parts(l: State, code: &[u8], mut message: &[u8]) {
 
 /// Returns whether the error table at the absolute index `table` came from a command, and so is already counted in the
 /// error statistics. May push a value.
-pub unsafe fn is_counted(l: State, table: c_int) -> bool {
+pub(super) unsafe fn is_counted(l: State, table: c_int) -> bool {
     // SAFETY: `table` is a table, and `field` pushes the flag when it returns true.
     unsafe { Slot::Counted.field(l, table, LUA_TBOOLEAN) && lua_toboolean(l, -1) != 0 }
 }
 
 /// Pops the script's result and writes it as the reply. Calls no metamethods.
 #[inline]
-pub unsafe fn write_result(l: State, context: &Context) {
+pub(super) unsafe fn write_result(l: State, context: &Context) {
     // SAFETY: the script owns the buffers until the run ends.
     let reply = unsafe { &mut (*context.buffers.get()).reply };
     reply.clear();

@@ -21,7 +21,7 @@ use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Proto};
 use crate::types::rng::Rng;
 
-pub const NO_SCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVAL.");
+pub(super) const NO_SCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVAL.");
 const NO_FUNCTION: Error = Error::text("ERR Function not found");
 
 /// The time limit for a library that another shard or node has already accepted. It is generous so that a busy machine
@@ -42,7 +42,7 @@ const CACHE_DIVISOR: usize = 2;
 
 /// How a command identifies its program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     Body,
     Sha,
     Function,
@@ -62,7 +62,7 @@ struct CachedFunction {
 }
 
 /// The Lua interpreter of one shard.
-pub struct Engine {
+pub(crate) struct Engine {
     pub(super) registry: Arc<Registry>,
     heap: Rc<Heap>,
     /// The Lua state and its run pool, created on first use.
@@ -84,7 +84,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    pub fn new(registry: Arc<Registry>) -> Engine {
+    pub(crate) fn new(registry: Arc<Registry>) -> Engine {
         Engine {
             registry,
             heap: Rc::new(Heap::new()),
@@ -102,12 +102,12 @@ impl Engine {
     }
 
     /// Limits the live data of all scripts in this engine. The minimum is 256 KiB.
-    pub fn set_memory_limit(&mut self, bytes: usize) {
+    pub(crate) fn set_memory_limit(&mut self, bytes: usize) {
         self.heap.set_limit(bytes);
     }
 
     /// Returns the size of the Lua heap, including garbage.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.heap.used()
     }
 
@@ -117,7 +117,7 @@ impl Engine {
     }
 
     /// Incrementally frees stale programs, spare stacks and garbage. Call this about ten times per second.
-    pub fn maintain(&mut self) {
+    pub(crate) fn maintain(&mut self) {
         let Some(pool) = self.pool.clone() else { return };
         self.drop_removed_scripts(0);
         self.sweep_functions(0);
@@ -132,7 +132,7 @@ impl Engine {
     }
 
     /// Returns the program for the first argument of EVAL, EVALSHA or FCALL, compiling and registering it if needed.
-    pub fn program(&mut self, source: Source, text: &[u8]) -> Result<Program, Error> {
+    pub(crate) fn program(&mut self, source: Source, text: &[u8]) -> Result<Program, Error> {
         if self.heap.needs_collection() {
             self.unload_if_full();
         }
@@ -154,7 +154,7 @@ impl Engine {
     }
 
     /// Prepares a run whose keys are `args[3..3 + keys]`. The remaining arguments become `ARGV`.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         program: &Program,
         args: &Args<'_>,
@@ -173,7 +173,7 @@ impl Engine {
     }
 
     /// Compiles the libraries from a snapshot, without changing the registry.
-    pub fn compile_libraries<'a>(&mut self, codes: impl Iterator<Item = &'a [u8]>) -> Result<Libraries, Error> {
+    pub(crate) fn compile_libraries<'a>(&mut self, codes: impl Iterator<Item = &'a [u8]>) -> Result<Libraries, Error> {
         let mut libraries = Libraries::default();
         for code in codes {
             self.add_library(&mut libraries, code, RELOAD_TIMEOUT)?;

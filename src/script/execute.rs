@@ -15,13 +15,13 @@ const BODY: c_int = 2;
 const FIRST_KEY: usize = 3;
 
 /// The arguments of a run. They are read only before the first suspension.
-pub struct Input<'a> {
+pub(super) struct Input<'a> {
     pub args: Args<'a>,
     pub keys: usize,
 }
 
 /// Creates a Lua thread for runs, and stores it at the registry index `anchor`.
-pub unsafe fn new_thread(l: State, anchor: c_int) -> State {
+pub(super) unsafe fn new_thread(l: State, anchor: c_int) -> State {
     // SAFETY: both threads share one state. The new one stays on the stack until the registry anchors it.
     unsafe {
         let thread = lua_newthread(l);
@@ -35,7 +35,7 @@ pub unsafe fn new_thread(l: State, anchor: c_int) -> State {
 
 /// Executes a whole run and returns Lua's status. `input` points to an [`Input`]. Raises no Lua error.
 #[inline]
-pub unsafe fn run(context: &Context, input: *const ()) -> c_int {
+pub(super) unsafe fn run(context: &Context, input: *const ()) -> c_int {
     let l = context.thread;
     // SAFETY: `new_thread` left `HANDLER` and `BODY` on the idle thread. Nothing allocates before the protected call.
     unsafe {
@@ -111,7 +111,7 @@ unsafe extern "C-unwind" fn record_failure(l: State) -> c_int {
 }
 
 /// Returns `source:line` of the innermost Lua frame at or above `level`. Raises no Lua error, and `l` may be suspended.
-pub unsafe fn position(l: State, level: c_int) -> Option<Vec<u8>> {
+pub(super) unsafe fn position(l: State, level: c_int) -> Option<Vec<u8>> {
     // SAFETY: `lua_Debug` consists of integers and pointers. The options `S` and `l` neither push nor allocate, and
     // `source` is a C string that lives as long as the frame's function.
     let frame = |level| unsafe {

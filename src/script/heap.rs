@@ -27,7 +27,7 @@ const BUDGET_BYTES: isize = 1 << 20;
 const ALIGN: usize = 8;
 
 #[derive(Default)]
-pub struct Heap {
+pub(super) struct Heap {
     used: Cell<usize>,
     limit: Cell<usize>,
     /// The heap size above which a full collection is due. It exceeds the limit when live data is near the limit, to
@@ -42,38 +42,38 @@ pub struct Heap {
 }
 
 impl Heap {
-    pub fn new() -> Heap {
+    pub(super) fn new() -> Heap {
         let heap = Heap::default();
         heap.set_limit(DEFAULT_LIMIT_BYTES);
         heap
     }
 
-    pub fn used(&self) -> usize {
+    pub(super) fn used(&self) -> usize {
         self.used.get()
     }
 
-    pub fn limit(&self) -> usize {
+    pub(super) fn limit(&self) -> usize {
         self.limit.get()
     }
 
-    pub fn set_limit(&self, bytes: usize) {
+    pub(super) fn set_limit(&self, bytes: usize) {
         let bytes = bytes.clamp(MIN_LIMIT_BYTES, isize::MAX as usize / OVERSHOOT);
         if self.limit.replace(bytes) != bytes {
             self.threshold.set(bytes);
         }
     }
 
-    pub fn needs_collection(&self) -> bool {
+    pub(super) fn needs_collection(&self) -> bool {
         self.used() > self.threshold.get()
     }
 
-    pub fn renew_budget(&self) {
+    pub(super) fn renew_budget(&self) {
         self.budget.set(BUDGET_BYTES);
     }
 
     /// Charges work to the budget, and returns whether a checkpoint is due.
     #[inline]
-    pub fn spend(&self, bytes: usize) -> bool {
+    pub(super) fn spend(&self, bytes: usize) -> bool {
         self.budget.set(self.budget.get().saturating_sub_unsigned(bytes));
         self.budget.get() < 0
     }
@@ -82,7 +82,7 @@ impl Heap {
     ///
     /// # Safety
     /// `l` is the running thread of this heap's state, in a protected call.
-    pub unsafe fn collect(&self, l: *mut lua_State) -> bool {
+    pub(super) unsafe fn collect(&self, l: *mut lua_State) -> bool {
         // SAFETY: guaranteed by the caller. Scripts cannot set finalizers.
         unsafe { lua_gc(l, LUA_GCCOLLECT, 0) };
         let (used, limit) = (self.used(), self.limit());
@@ -105,7 +105,7 @@ impl Heap {
 ///
 /// # Safety
 /// `heap` points to a [`Heap`]. `block` is null, or was allocated by this function with `old` bytes.
-pub unsafe extern "C" fn allocate(heap: *mut c_void, block: *mut c_void, old: usize, new: usize) -> *mut c_void {
+pub(super) unsafe extern "C" fn allocate(heap: *mut c_void, block: *mut c_void, old: usize, new: usize) -> *mut c_void {
     // SAFETY: guaranteed by the caller. Any size that passes the limit check forms a valid layout.
     unsafe {
         let heap = &*heap.cast::<Heap>();

@@ -11,26 +11,26 @@ use hashbrown::HashSet;
 use super::shebang::ScriptFlags;
 use crate::commands::Error;
 
-pub const BAD_NAME: &str =
+pub(super) const BAD_NAME: &str =
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-pub fn is_valid_name(name: &[u8]) -> bool {
+pub(super) fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-pub struct Function {
+pub(super) struct Function {
     pub name: Box<[u8]>,
     pub description: Option<Box<[u8]>>,
     pub flags: ScriptFlags,
 }
 
 impl Function {
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         size_of::<Function>() + self.name.len() + self.description.as_ref().map_or(0, |text| text.len())
     }
 }
 
-pub struct Library {
+pub(super) struct Library {
     pub name: Box<[u8]>,
     pub code: Box<[u8]>,
     pub functions: Vec<Function>,
@@ -44,7 +44,7 @@ impl Library {
 
 /// A copy-on-write set of libraries. A clone is cheap and is not affected by later changes.
 #[derive(Clone, Default)]
-pub struct Libraries(Arc<Index>);
+pub(crate) struct Libraries(Arc<Index>);
 
 #[derive(Clone, Default)]
 struct Index {
@@ -56,12 +56,8 @@ struct Index {
 
 impl Libraries {
     /// Returns the code of each library, as given to FUNCTION LOAD.
-    pub fn codes(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn codes(&self) -> impl Iterator<Item = &[u8]> {
         self.iter().map(|library| &*library.code)
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.by_name.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {

@@ -7,10 +7,10 @@
 use crate::base::sys;
 
 /// The end of Lua's message for such a source.
-pub const NESTING_ERROR: &[u8] = b"nesting of [[...]] is deprecated near '['";
+pub(super) const NESTING_ERROR: &[u8] = b"nesting of [[...]] is deprecated near '['";
 
 /// Returns `source` with a higher level for each pair of brackets that encloses `[[`. Line numbers stay the same.
-pub fn raise_levels(mut source: &[u8]) -> Vec<u8> {
+pub(super) fn raise_levels(mut source: &[u8]) -> Vec<u8> {
     let mut output = Vec::with_capacity(source.len());
     while !source.is_empty() {
         let after_dashes = source.strip_prefix(b"--");

@@ -1,21 +1,21 @@
 //! Helpers for Lua's C API, and the values that are kept at fixed indexes in Lua's registry.
 
-pub use std::ffi::{CStr, c_int};
+pub(super) use std::ffi::{CStr, c_int};
 use std::{ptr, slice};
 
-pub use mlua_sys::*;
+pub(super) use mlua_sys::*;
 
 use super::long_brackets;
 
-pub type State = *mut lua_State;
+pub(super) type State = *mut lua_State;
 
 /// The source size limit. The compiler cannot be interrupted, and its counters are 32 bits wide.
-pub const MAX_SOURCE_BYTES: usize = 64 << 20;
+pub(super) const MAX_SOURCE_BYTES: usize = 64 << 20;
 
 /// Fixed indexes in Lua's registry. They hold a few tables and the strings of [`NAMES`], which can then be pushed
 /// without hashing or allocation.
 #[derive(Clone, Copy)]
-pub enum Slot {
+pub(super) enum Slot {
     Keys = 1,
     Argv,
     Err,
@@ -60,7 +60,7 @@ const NAMES: [(Slot, &str); 15] = [
 ];
 
 impl Slot {
-    pub unsafe fn reserve_all(l: State) {
+    pub(super) unsafe fn reserve_all(l: State) {
         // SAFETY: each value is popped into the registry right after it is pushed.
         unsafe {
             // Index 0 holds the free list of `luaL_unref`. Creating it here ensures that `luaL_unref` never allocates.
@@ -76,13 +76,13 @@ impl Slot {
     }
 
     #[inline]
-    pub unsafe fn push(self, l: State) {
+    pub(super) unsafe fn push(self, l: State) {
         // SAFETY: a raw read of the registry raises nothing and needs one free slot.
         unsafe { lua_rawgeti_(l, LUA_REGISTRYINDEX, self as c_int) };
     }
 
     /// Pops a value into this slot.
-    pub unsafe fn store(self, l: State) {
+    pub(super) unsafe fn store(self, l: State) {
         // SAFETY: the caller has pushed the value.
         unsafe { lua_rawseti_(l, LUA_REGISTRYINDEX, self as c_int) };
     }
@@ -90,7 +90,7 @@ impl Slot {
     /// Pushes the field with this slot's name from the table at the absolute index `table`, if it has type `kind`.
     /// Returns whether it did.
     #[inline]
-    pub unsafe fn field(self, l: State, table: c_int, kind: c_int) -> bool {
+    pub(super) unsafe fn field(self, l: State, table: c_int, kind: c_int) -> bool {
         // SAFETY: `table` is absolute, so it still names the table after the key is pushed.
         unsafe {
             self.push(l);
@@ -104,7 +104,7 @@ impl Slot {
 
     /// Pushes a table with a single field that has this slot's name. `value` pushes the field's value.
     #[inline]
-    pub unsafe fn table(self, l: State, value: impl FnOnce()) {
+    pub(super) unsafe fn table(self, l: State, value: impl FnOnce()) {
         // SAFETY: `value` pushes one value, which leaves the new table at -3.
         unsafe {
             lua_createtable(l, 0, 1);
@@ -116,14 +116,14 @@ impl Slot {
 }
 
 #[inline]
-pub unsafe fn push_bytes(l: State, bytes: &[u8]) {
+pub(super) unsafe fn push_bytes(l: State, bytes: &[u8]) {
     // SAFETY: the pointer is valid for `bytes.len()` bytes, and Lua copies them.
     unsafe { lua_pushlstring_(l, if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() }, bytes.len()) };
 }
 
 /// Returns the string at `index`. A number is converted in place.
 #[inline]
-pub unsafe fn to_bytes<'a>(l: State, index: c_int) -> Option<&'a [u8]> {
+pub(super) unsafe fn to_bytes<'a>(l: State, index: c_int) -> Option<&'a [u8]> {
     let mut len = 0;
     // SAFETY: Lua accepts a value of any type, and returns null unless it is a string or a number.
     let text = unsafe { lua_tolstring(l, index, &mut len) };
@@ -131,7 +131,7 @@ pub unsafe fn to_bytes<'a>(l: State, index: c_int) -> Option<&'a [u8]> {
     (!text.is_null()).then(|| unsafe { slice::from_raw_parts(text.cast(), len) })
 }
 
-pub unsafe fn check_bytes<'a>(l: State, index: c_int) -> &'a [u8] {
+pub(super) unsafe fn check_bytes<'a>(l: State, index: c_int) -> &'a [u8] {
     let mut len = 0;
     // SAFETY: `luaL_checklstring` raises or returns `len` bytes, which live while the caller keeps the string.
     unsafe {
@@ -141,7 +141,7 @@ pub unsafe fn check_bytes<'a>(l: State, index: c_int) -> &'a [u8] {
 }
 
 /// Raises `text`, prefixed with the position of the calling Lua code.
-pub unsafe fn raise(l: State, text: &str) -> ! {
+pub(super) unsafe fn raise(l: State, text: &str) -> ! {
     // SAFETY: two strings are pushed and joined, and this frame owns nothing that the error would skip.
     unsafe {
         luaL_where(l, 1);
@@ -152,7 +152,7 @@ pub unsafe fn raise(l: State, text: &str) -> ! {
 }
 
 /// Sets functions in the table on top. Each gets the value that it replaces as its upvalue, for [`call_replaced`].
-pub unsafe fn set_functions(l: State, functions: &[(&CStr, lua_CFunction)]) {
+pub(super) unsafe fn set_functions(l: State, functions: &[(&CStr, lua_CFunction)]) {
     // SAFETY: the table is on top before each iteration, and the closure takes the fetched value as its upvalue.
     unsafe {
         for (name, function) in functions {
@@ -164,13 +164,13 @@ pub unsafe fn set_functions(l: State, functions: &[(&CStr, lua_CFunction)]) {
 }
 
 /// Calls the standard library function that the running function replaces. The replaced function must have no upvalues.
-pub unsafe fn call_replaced(l: State) -> c_int {
+pub(super) unsafe fn call_replaced(l: State) -> c_int {
     // SAFETY: the replaced function has no upvalues, so it can run in this frame on the same arguments.
     unsafe { lua_tocfunction(l, lua_upvalueindex(1)).expect("a function of Lua's library was replaced")(l) }
 }
 
 /// Compiles `source` with the environment `env`. Pushes the function or the error message, and returns Lua's status.
-pub unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int {
+pub(super) unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int {
     // SAFETY: `source` and `name` outlive the loads. Each load pushes one value: the function or the message.
     unsafe {
         if source.len() > MAX_SOURCE_BYTES {
@@ -203,7 +203,7 @@ pub unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) -> c_int 
 const INLINE_BYTES: usize = 512;
 
 /// A string builder without a destructor. A long string lives in a userdata, in a stack slot that `new` pushes.
-pub struct Buffer {
+pub(super) struct Buffer {
     l: State,
     slot: c_int,
     inline: [u8; INLINE_BYTES],
@@ -213,7 +213,7 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    pub unsafe fn new(l: State) -> Buffer {
+    pub(super) unsafe fn new(l: State) -> Buffer {
         // SAFETY: needs one free slot.
         let slot = unsafe {
             lua_pushnil(l);
@@ -226,7 +226,7 @@ impl Buffer {
         if self.spilled.is_null() { self.inline.as_mut_ptr() } else { self.spilled }
     }
 
-    pub unsafe fn reserve(&mut self, more: usize) {
+    pub(super) unsafe fn reserve(&mut self, more: usize) {
         if more > self.capacity - self.len {
             self.capacity = self.len.saturating_add(more).max(self.capacity / 2 * 3).min(isize::MAX as usize);
             // SAFETY: the new block has room for `len` bytes, and the old one stays in `slot` until they are copied.
@@ -239,7 +239,7 @@ impl Buffer {
         }
     }
 
-    pub unsafe fn add(&mut self, bytes: &[u8]) {
+    pub(super) unsafe fn add(&mut self, bytes: &[u8]) {
         // SAFETY: `reserve` makes room for `bytes`, which cannot borrow from this buffer.
         unsafe {
             self.reserve(bytes.len());
@@ -249,7 +249,7 @@ impl Buffer {
     }
 
     /// Appends a copy of the first `max_bytes` bytes of the buffer, or of all bytes if there are fewer.
-    pub unsafe fn repeat(&mut self, max_bytes: usize) {
+    pub(super) unsafe fn repeat(&mut self, max_bytes: usize) {
         let count = max_bytes.min(self.len);
         // SAFETY: `reserve` makes room for `count` bytes, and `count <= len`, so the ranges do not overlap.
         unsafe {
@@ -260,7 +260,7 @@ impl Buffer {
         self.len += count;
     }
 
-    pub unsafe fn bytes(&mut self) -> &[u8] {
+    pub(super) unsafe fn bytes(&mut self) -> &[u8] {
         // SAFETY: the first `len` bytes are initialized, and `slot` keeps a spilled block alive.
         unsafe { slice::from_raw_parts(self.start(), self.len) }
     }

@@ -44,8 +44,7 @@ mod string_table;
 mod tests;
 mod vm;
 
-pub use engine::{Engine, Source};
-pub use libraries::Libraries;
-pub use registry::{Registry, RegistryStats};
-pub use run::{Event, Program, Run, ScriptCall};
-pub use shebang::ScriptFlags;
+pub(crate) use engine::{Engine, Source};
+pub(crate) use libraries::Libraries;
+pub(crate) use registry::{Registry, RegistryStats};
+pub(crate) use run::{Event, Program, Run, ScriptCall};

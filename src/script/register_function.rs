@@ -12,14 +12,14 @@ use super::vm::Reference;
 
 /// The functions that the code of one library has registered, with their callbacks.
 #[derive(Default)]
-pub struct Registered {
+pub(super) struct Registered {
     functions: Vec<(Function, Reference)>,
     lower_case_names: HashSet<Vec<u8>>,
     bytes: usize,
 }
 
 impl Registered {
-    pub fn into_functions(self) -> Vec<(Function, Reference)> {
+    pub(super) fn into_functions(self) -> Vec<(Function, Reference)> {
         self.functions
     }
 
@@ -42,7 +42,7 @@ const CALLBACK: c_int = 2;
 const NAME: c_int = 3;
 const DESCRIPTION: c_int = 4;
 
-pub unsafe extern "C-unwind" fn register_function(l: State) -> c_int {
+pub(super) unsafe extern "C-unwind" fn register_function(l: State) -> c_int {
     // SAFETY: the name and description stay on the stack. The borrows of `registered` span no call into Lua, and the
     // values with destructors are created after the last call that can raise or suspend.
     unsafe {

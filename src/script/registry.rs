@@ -14,23 +14,23 @@ use super::libraries::{Libraries, Library};
 use crate::commands::{Error, Outcome};
 
 /// The maximum number of scripts that were loaded only by EVAL, as in Valkey 8.
-pub const MAX_EVICTABLE_SCRIPTS: usize = 500;
+pub(super) const MAX_EVICTABLE_SCRIPTS: usize = 500;
 
 /// A SHA-1 in lower-case hex.
-pub type Sha = [u8; 40];
+pub(super) type Sha = [u8; 40];
 
-pub fn hex(digest: [u8; 20]) -> Sha {
+pub(super) fn hex(digest: [u8; 20]) -> Sha {
     std::array::from_fn(|i| b"0123456789abcdef"[usize::from(digest[i / 2] >> (4 - i % 2 * 4) & 15)])
 }
 
 /// Converts `text` to a registry key, if it has the right length.
-pub fn parse_sha(text: &[u8]) -> Option<Sha> {
+pub(super) fn parse_sha(text: &[u8]) -> Option<Sha> {
     let mut sha = Sha::try_from(text).ok()?;
     sha.make_ascii_lowercase();
     Some(sha)
 }
 
-pub struct Script {
+pub(super) struct Script {
     pub sha: Sha,
     pub body: Arc<[u8]>,
     last_used: AtomicU64,
@@ -38,20 +38,20 @@ pub struct Script {
 }
 
 impl Script {
-    pub fn is_removed(&self) -> bool {
+    pub(super) fn is_removed(&self) -> bool {
         self.removed.load(Acquire)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Retention {
+pub(super) enum Retention {
     Evictable,
     UntilFlush,
 }
 
 /// Statistics for INFO and FUNCTION STATS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RegistryStats {
+pub(crate) struct RegistryStats {
     pub scripts: usize,
     pub script_bytes: usize,
     pub evicted_scripts: u64,
@@ -62,7 +62,7 @@ pub struct RegistryStats {
 
 /// The scripts and libraries of a node.
 #[derive(Default)]
-pub struct Registry {
+pub(crate) struct Registry {
     scripts: Mutex<Scripts>,
     libraries: Mutex<Libraries>,
     /// The logical clock for LRU eviction of scripts. Adding a script advances it by two, and the new script gets the
@@ -87,11 +87,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Registry {
-    pub fn libraries(&self) -> Libraries {
+    pub(crate) fn libraries(&self) -> Libraries {
         lock(&self.libraries).clone()
     }
 
-    pub fn set_libraries(&self, mut libraries: Libraries) {
+    pub(crate) fn set_libraries(&self, mut libraries: Libraries) {
         let mut present = lock(&self.libraries);
         std::mem::swap(&mut *present, &mut libraries);
         self.function_removals.fetch_add(libraries.function_count() as u64, Release);
@@ -112,7 +112,7 @@ impl Registry {
         lock(&self.libraries).with_function(lower_case_name).cloned()
     }
 
-    pub fn stats(&self) -> RegistryStats {
+    pub(crate) fn stats(&self) -> RegistryStats {
         let (libraries, scripts) = (lock(&self.libraries), lock(&self.scripts));
         RegistryStats {
             scripts: scripts.by_sha.len(),
@@ -125,7 +125,7 @@ impl Registry {
     }
 
     /// Resets the statistics, for CONFIG RESETSTAT.
-    pub fn reset_stats(&self) {
+    pub(crate) fn reset_stats(&self) {
         self.evictions.store(0, Relaxed);
     }
 

@@ -24,7 +24,7 @@ use crate::resp::{Args, Out, Proto, Writer};
 
 /// The maximum number of concurrent runs per shard. Each takes two of the roughly 65,000 memory mappings that a process
 /// may have.
-pub const MAX_RUNS: usize = 4096;
+pub(super) const MAX_RUNS: usize = 4096;
 /// The size of a run's native stack, as address space: [`STACK_RESERVE_BYTES`], plus room for a recursion as deep as
 /// the 8000 slots of a Lua stack allow.
 const STACK_BYTES: usize = 8 << 20;
@@ -39,7 +39,7 @@ const TRIMMED_STACKS: usize = 32;
 
 /// A compiled script or function. It is valid only for the engine that compiled it.
 #[derive(Clone)]
-pub struct Program(Rc<Compiled>);
+pub(crate) struct Program(Rc<Compiled>);
 
 struct Compiled {
     function: Reference,
@@ -54,19 +54,19 @@ impl Program {
     }
 
     /// Returns the declared flags, or `None` for a script without a shebang.
-    pub fn flags(&self) -> Option<ScriptFlags> {
+    pub(crate) fn flags(&self) -> Option<ScriptFlags> {
         self.0.flags
     }
 
     /// Returns the SHA-1 of a script in hex, or the name of a function.
-    pub fn name(&self) -> &[u8] {
+    pub(crate) fn name(&self) -> &[u8] {
         &self.0.name
     }
 }
 
 /// Why [`Run::resume`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// `redis.call` or `redis.pcall`: see [`Run::call`].
     Call,
     /// `redis.acl_check_cmd`. The reply is 1, 0, or an error to be raised.
@@ -77,7 +77,7 @@ pub enum Event {
 }
 
 /// A command issued by a script.
-pub struct ScriptCall<'a> {
+pub(crate) struct ScriptCall<'a> {
     pub args: Args<'a>,
     pub proto: Proto,
     /// False after `redis.set_repl(redis.REPL_NONE)`.
@@ -86,7 +86,7 @@ pub struct ScriptCall<'a> {
     pub reply: &'a mut Out,
 }
 
-pub struct Pool {
+pub(super) struct Pool {
     pub vm: Rc<Vm>,
     spare: RefCell<Vec<(Box<Context>, DefaultStack)>>,
     runs: Cell<usize>,
@@ -95,16 +95,16 @@ pub struct Pool {
 }
 
 impl Pool {
-    pub fn new(vm: Rc<Vm>) -> Pool {
+    pub(super) fn new(vm: Rc<Vm>) -> Pool {
         Pool { vm, spare: RefCell::default(), runs: Cell::new(0), peak_runs: Cell::new(0) }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.runs.get() == 0
     }
 
     /// Frees some of the stacks that were not needed since the last call, keeping at least one.
-    pub fn trim(&self) {
+    pub(super) fn trim(&self) {
         let needed = self.peak_runs.replace(self.runs.get()).max(1) - self.runs.get();
         let mut spare = self.spare.borrow_mut();
         let surplus = spare.len().saturating_sub(needed);
@@ -156,7 +156,7 @@ impl Pool {
 }
 
 /// One execution of a [`Program`]. Dropping it ends it at once.
-pub struct Run {
+pub(crate) struct Run {
     pool: Rc<Pool>,
     program: Program,
     /// The run's context: an owned box, held as a raw pointer because the suspended stack has references to it.
@@ -203,7 +203,7 @@ impl Run {
 
     /// Executes the script up to its next event.
     #[inline]
-    pub fn resume(&mut self) -> Event {
+    pub(crate) fn resume(&mut self) -> Event {
         if self.last == Event::Done {
             return Event::Done;
         }
@@ -232,7 +232,7 @@ impl Run {
 
     /// Returns the pending command, after [`Event::Call`] or [`Event::Check`].
     #[inline]
-    pub fn call(&mut self) -> ScriptCall<'_> {
+    pub(crate) fn call(&mut self) -> ScriptCall<'_> {
         assert!(matches!(self.last, Event::Call | Event::Check), "the script is not waiting for a reply");
         let Context { buffers, settings, .. } = self.context();
         // SAFETY: the script's side holds no reference to the buffers across a call.
@@ -246,20 +246,20 @@ impl Run {
     }
 
     /// Makes the next [`Run::resume`] end the run with an error.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.killed = true;
     }
 
     /// Returns the reply for the client, after [`Event::Done`].
     #[inline]
-    pub fn reply(&mut self) -> &mut Out {
+    pub(crate) fn reply(&mut self) -> &mut Out {
         assert!(self.last == Event::Done, "the script has not ended");
         // SAFETY: the script's side never executes again.
         unsafe { &mut (*self.context().buffers.get()).reply }
     }
 
     /// Returns whether the reply is an error from one of the script's commands, either raised or returned.
-    pub fn failed_in_call(&self) -> bool {
+    pub(crate) fn failed_in_call(&self) -> bool {
         self.context().settings.failed_in_call.get()
     }
 

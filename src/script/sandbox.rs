@@ -24,7 +24,7 @@ const COLLECTOR_SPEED_PERCENT: c_int = 400;
 static PROXY_MARK: u8 = 0;
 
 /// Sets up a new state. Its globals become the real table that the script environment proxies.
-pub unsafe fn open(l: State) {
+pub(super) unsafe fn open(l: State) {
     // SAFETY: the state is new, so no script can have changed the globals. Each paragraph leaves the stack as it found
     // it.
     unsafe {
@@ -200,7 +200,7 @@ unsafe extern "C-unwind" fn refuse_write(l: State) -> c_int {
 
 /// Returns whether the first argument is a proxy.
 #[inline]
-pub unsafe fn is_proxy(l: State) -> bool {
+pub(super) unsafe fn is_proxy(l: State) -> bool {
     // SAFETY: the metatable and the mark are both popped again.
     unsafe {
         if lua_getmetatable(l, 1) == 0 {
@@ -213,7 +213,7 @@ pub unsafe fn is_proxy(l: State) -> bool {
 }
 
 /// Raises an error unless the first argument is a table that may be changed.
-pub unsafe fn check_writable(l: State) {
+pub(super) unsafe fn check_writable(l: State) {
     // SAFETY: the error value is pushed before it is raised, and this frame owns nothing.
     unsafe {
         luaL_checktype(l, 1, LUA_TTABLE);
@@ -225,7 +225,7 @@ pub unsafe fn check_writable(l: State) {
 }
 
 /// Replaces a proxy in the first argument by its real table, which the caller must neither change nor hand out.
-pub unsafe fn resolve_proxy(l: State) {
+pub(super) unsafe fn resolve_proxy(l: State) {
     // SAFETY: a proxy's metatable always has `__index`, so one value is pushed.
     unsafe {
         if is_proxy(l) {

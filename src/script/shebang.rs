@@ -9,7 +9,7 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// The flags that a script or function declares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScriptFlags {
+pub(crate) struct ScriptFlags {
     pub no_writes: bool,
     pub allow_oom: bool,
     pub allow_stale: bool,
@@ -47,7 +47,7 @@ fn split_line(text: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Returns the flags of a script, if it has a shebang, and its Lua source.
-pub fn parse_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Error> {
+pub(super) fn parse_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Error> {
     if !body.starts_with(b"#!") {
         return Ok((None, body));
     }
@@ -72,7 +72,7 @@ pub fn parse_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), Error> 
 }
 
 /// Returns the name and the Lua source of a library.
-pub fn parse_library(code: &[u8]) -> Result<(Box<[u8]>, &[u8]), Error> {
+pub(super) fn parse_library(code: &[u8]) -> Result<(Box<[u8]>, &[u8]), Error> {
     const INVALID: Error = Error::text("ERR Invalid library metadata");
     if !code.starts_with(b"#!") {
         return Err(Error::text("ERR Missing library metadata"));

@@ -81,7 +81,7 @@ unsafe extern "C-unwind" {
 
 /// Hashes a Lua string. There is no random seed, so the order of `pairs` is the same on every node.
 #[inline]
-pub fn hash(bytes: &[u8]) -> u32 {
+pub(super) fn hash(bytes: &[u8]) -> u32 {
     if bytes.len() > MAX_REDIS_HASH_BYTES {
         return rapidhash::v3::rapidhash_v3(bytes) as u32;
     }

@@ -9,9 +9,9 @@ use super::lua::*;
 use super::sandbox;
 use crate::commands::Error;
 
-pub const OUT_OF_MEMORY: Error = Error::text("ERR Script exceeded the memory limit of the Lua interpreter");
+pub(super) const OUT_OF_MEMORY: Error = Error::text("ERR Script exceeded the memory limit of the Lua interpreter");
 
-pub struct Vm {
+pub(super) struct Vm {
     main: State,
     pub heap: Rc<Heap>,
     /// The thread of the run whose `KEYS` and `ARGV` are in the globals. The pointer is only compared, never
@@ -20,14 +20,14 @@ pub struct Vm {
 }
 
 /// Keeps a Lua value, and its state, alive.
-pub struct Reference {
+pub(super) struct Reference {
     pub vm: Rc<Vm>,
     /// The index in Lua's registry. The value may be replaced, but not with nil.
     pub index: c_int,
 }
 
 impl Vm {
-    pub fn new(heap: Rc<Heap>) -> Result<Rc<Vm>, Error> {
+    pub(super) fn new(heap: Rc<Heap>) -> Result<Rc<Vm>, Error> {
         // SAFETY: the heap is dropped after the state is closed.
         let main = unsafe { lua_newstate(heap::allocate, Rc::as_ptr(&heap).cast_mut().cast()) };
         if main.is_null() {
@@ -40,7 +40,7 @@ impl Vm {
     }
 
     /// Calls `work` on the main thread with an empty stack. The only error that it may raise is lack of memory.
-    pub fn protected_call<T, F: Fn(State) -> T>(&self, work: F) -> Result<T, Error> {
+    pub(super) fn protected_call<T, F: Fn(State) -> T>(&self, work: F) -> Result<T, Error> {
         unsafe extern "C-unwind" fn enter<T, F: Fn(State) -> T>(l: State) -> c_int {
             // SAFETY: the only argument is the pointer to `call` below.
             let (work, result) = unsafe {
@@ -62,7 +62,13 @@ impl Vm {
     }
 
     /// Compiles `source`. A syntax error is reported with `prefix` before its text.
-    pub fn compile(self: &Rc<Vm>, source: &[u8], name: &CStr, env: Slot, prefix: &str) -> Result<Reference, Error> {
+    pub(super) fn compile(
+        self: &Rc<Vm>,
+        source: &[u8],
+        name: &CStr,
+        env: Slot,
+        prefix: &str,
+    ) -> Result<Reference, Error> {
         self.collect_if_needed();
         // SAFETY: runs in a protected call, and nothing raises after the `Error` is created.
         self.protected_call(|l| unsafe {
@@ -78,14 +84,14 @@ impl Vm {
     ///
     /// # Safety
     /// `l` is the running thread of this state, in a protected call.
-    pub unsafe fn reference(self: &Rc<Vm>, l: State) -> Reference {
+    pub(super) unsafe fn reference(self: &Rc<Vm>, l: State) -> Reference {
         // SAFETY: guaranteed by the caller.
         let index = unsafe { luaL_ref(l, LUA_REGISTRYINDEX) };
         Reference { vm: self.clone(), index }
     }
 
     #[inline]
-    pub fn collect_if_needed(&self) {
+    pub(super) fn collect_if_needed(&self) {
         if self.heap.needs_collection() {
             // SAFETY: runs in a protected call.
             self.without_memory_limit(|l| unsafe { self.heap.collect(l) });
@@ -93,7 +99,7 @@ impl Vm {
     }
 
     /// Runs the collector for the equivalent of `kb` kilobytes of allocation. Returns whether a cycle has ended.
-    pub fn collect_step(&self, kb: c_int) -> bool {
+    pub(super) fn collect_step(&self, kb: c_int) -> bool {
         // SAFETY: runs in a protected call.
         self.without_memory_limit(|l| unsafe { lua_gc(l, LUA_GCSTEP, kb) == 1 })
     }
@@ -108,7 +114,7 @@ impl Vm {
     }
 
     /// Releases the `KEYS` and `ARGV` tables from the globals and from `references`.
-    pub fn forget_arguments(&self, references: &[Reference; 2]) {
+    pub(super) fn forget_arguments(&self, references: &[Reference; 2]) {
         self.arguments_owner.take();
         for (name, reference) in [Slot::Keys, Slot::Argv].into_iter().zip(references) {
             // SAFETY: the main thread is idle, and setting fields that exist raises nothing.
@@ -122,7 +128,7 @@ impl Vm {
     }
 
     /// Selects the globals that library code sees.
-    pub fn set_library_globals(&self, globals: Slot) {
+    pub(super) fn set_library_globals(&self, globals: Slot) {
         // SAFETY: the main thread is idle, and setting a field that exists raises nothing.
         unsafe {
             Slot::FunctionEnv.push(self.main);
@@ -144,7 +150,7 @@ impl Drop for Vm {
 
 impl Reference {
     /// Releases the value but keeps the registry index.
-    pub fn clear(&self) {
+    pub(super) fn clear(&self) {
         // SAFETY: the main thread is idle, and setting a field that exists raises nothing.
         unsafe {
             lua_pushboolean(self.vm.main, 0);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 /// A host name or IP address, and a port. Port 0 means that the address is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
+pub(crate) struct Address {
     pub host: String,
     pub port: u16,
 }
@@ -17,20 +17,20 @@ const MAX_SPARE_NAMES: usize = 1024;
 
 /// Returns whether `text` is syntactically an IP address or host name. Hosts reported by nodes and other Sentinels are
 /// written to the configuration file, so they must be validated.
-pub fn is_host(text: &str) -> bool {
+pub(crate) fn is_host(text: &str) -> bool {
     (1..=MAX_HOST).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:%".contains(&byte))
 }
 
 impl Address {
-    pub fn new(host: &str, port: u16) -> Address {
+    pub(crate) fn new(host: &str, port: u16) -> Address {
         Address { host: host.to_owned(), port }
     }
 }
 
 /// Cache of resolved host names. A name that stops resolving keeps its last address, so failovers work without DNS.
 #[derive(Debug, Default)]
-pub struct Names {
+pub(crate) struct Names {
     known: BTreeMap<String, IpAddr>,
     /// An address has changed since [`Names::take_changed`] was called.
     changed: bool,
@@ -41,7 +41,7 @@ pub struct Names {
 }
 
 impl Names {
-    pub fn learn(&mut self, name: &str, ip: IpAddr) {
+    pub(crate) fn learn(&mut self, name: &str, ip: IpAddr) {
         if name.parse::<IpAddr>().is_err() {
             self.changed |= self.known.insert(name.to_ascii_lowercase(), ip) != Some(ip);
         }
@@ -49,52 +49,52 @@ impl Names {
 
     /// Returns whether any name has resolved to a new address since the last call. The saved state holds these
     /// addresses.
-    pub fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
 
-    pub fn forget(&mut self, name: &str) {
+    pub(crate) fn forget(&mut self, name: &str) {
         self.known.remove(&name.to_ascii_lowercase());
     }
 
     /// Evicts all names except `used` if the cache is over its limit.
-    pub fn trim<'a>(&mut self, used: impl ExactSizeIterator<Item = &'a str>) {
+    pub(crate) fn trim<'a>(&mut self, used: impl ExactSizeIterator<Item = &'a str>) {
         if self.known.len() > used.len() + MAX_SPARE_NAMES {
             self.known = used.filter_map(|name| self.known.remove_entry(&name.to_ascii_lowercase())).collect();
         }
     }
 
     /// Returns whether `host` is a name that still needs to be resolved.
-    pub fn is_unknown(&self, host: &str) -> bool {
+    pub(crate) fn is_unknown(&self, host: &str) -> bool {
         self.resolve && !host.is_empty() && self.ip(host).is_none()
     }
 
-    pub fn ip(&self, host: &str) -> Option<IpAddr> {
+    pub(crate) fn ip(&self, host: &str) -> Option<IpAddr> {
         host.parse().ok().or_else(|| self.known.get(&host.to_ascii_lowercase()).copied())
     }
 
     /// Returns whether `host` is acceptable. Without `resolve-hostnames`, only IP addresses are.
-    pub fn is_allowed(&self, host: &str) -> bool {
+    pub(crate) fn is_allowed(&self, host: &str) -> bool {
         is_host(host) && (self.resolve || host.parse::<IpAddr>().is_ok())
     }
 
     /// Returns whether two hosts are known to be the same machine.
-    pub fn same_host(&self, one: &str, other: &str) -> bool {
+    pub(crate) fn same_host(&self, one: &str, other: &str) -> bool {
         one.eq_ignore_ascii_case(other) || self.ip(one).is_some_and(|ip| self.ip(other) == Some(ip))
     }
 
-    pub fn same(&self, one: &Address, other: &Address) -> bool {
+    pub(crate) fn same(&self, one: &Address, other: &Address) -> bool {
         one.port == other.port && self.same_host(&one.host, &other.host)
     }
 
     /// Returns whether two different host names resolve to the same address and port.
-    pub fn collide(&self, one: &Address, other: &Address) -> bool {
+    pub(crate) fn collide(&self, one: &Address, other: &Address) -> bool {
         let is_name = |address: &Address| address.host.parse::<IpAddr>().is_err();
         is_name(one) && is_name(other) && !one.host.eq_ignore_ascii_case(&other.host) && self.same(one, other)
     }
 
     /// Returns the host in the form that is announced to clients and peers.
-    pub fn announced_host(&self, address: &Address) -> String {
+    pub(crate) fn announced_host(&self, address: &Address) -> String {
         match self.ip(&address.host).filter(|_| !self.announce) {
             Some(ip) => ip.to_string(),
             None => address.host.clone(),
@@ -102,7 +102,7 @@ impl Names {
     }
 
     /// Returns the `host:port` name that identifies a replica at this address.
-    pub fn host_port(&self, address: &Address) -> String {
+    pub(crate) fn host_port(&self, address: &Address) -> String {
         let host = self.announced_host(address);
         if host.contains(':') { format!("[{host}]:{}", address.port) } else { format!("{host}:{}", address.port) }
     }

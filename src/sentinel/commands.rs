@@ -21,7 +21,7 @@ const NOT_AN_INTEGER: Error = Error::NotInteger;
 
 /// The state of a command's reply. [`Sentinel::finish_reply`] completes it after the state has been saved.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ReplyState {
+pub(crate) enum ReplyState {
     Written,
     /// Reply OK if the save succeeded.
     WhenSaved,
@@ -38,7 +38,7 @@ fn word(args: &Args<'_>, i: usize) -> String {
 
 impl Sentinel {
     /// Executes a client command whose arity has been checked. [`Sentinel::finish_reply`] must then complete the reply.
-    pub fn command(&mut self, args: &Args<'_>, now_ms: u64, out: &mut Writer<'_>) -> Result<ReplyState, Error> {
+    pub(crate) fn command(&mut self, args: &Args<'_>, now_ms: u64, out: &mut Writer<'_>) -> Result<ReplyState, Error> {
         self.set_time(now_ms);
         let before = self.actions.len();
         let result = self.execute(args, out);
@@ -50,7 +50,7 @@ impl Sentinel {
     }
 
     /// Completes the reply after the attempt to save the state, whose outcome is `is_saved`.
-    pub fn finish_reply(&self, answered: ReplyState, is_saved: bool, out: &mut Writer<'_>) -> Result<(), Error> {
+    pub(crate) fn finish_reply(&self, answered: ReplyState, is_saved: bool, out: &mut Writer<'_>) -> Result<(), Error> {
         match answered {
             ReplyState::Written => {}
             ReplyState::WhenSaved if is_saved => out.ok(),
@@ -418,7 +418,7 @@ impl Sentinel {
     }
 
     /// Returns the `# Sentinel` section of INFO.
-    pub fn info(&self) -> String {
+    pub(crate) fn info(&self) -> String {
         let mut text = "# Sentinel\r\n".to_owned();
         let tilt_s = self.tilt_since.map_or(-1, |since| (self.clock.now_ms.saturating_sub(since) / 1000) as i64);
         let crashes = u8::from(self.crashes.after_election) | u8::from(self.crashes.after_promotion) << 1;

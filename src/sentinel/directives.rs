@@ -76,7 +76,7 @@ fn epoch(value: &str) -> Result<u64, &'static str> {
 
 impl Sentinel {
     /// Loads directives, each without the leading word `sentinel`. An error comes with the index of the offending line.
-    pub fn load(&mut self, lines: &[Vec<String>]) -> Result<(), (usize, String)> {
+    pub(crate) fn load(&mut self, lines: &[Vec<String>]) -> Result<(), (usize, String)> {
         for pass in 0..=2 {
             for (index, words) in lines.iter().enumerate() {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -225,7 +225,7 @@ impl Sentinel {
     }
 
     /// Returns the persistent state as configuration lines, in the order in which redis-sentinel writes them.
-    pub fn directives(&mut self) -> Vec<String> {
+    pub(crate) fn directives(&mut self) -> Vec<String> {
         let defaults = Periods::default();
         let Identity { id, announce_ip, announce_port, sentinel_user, sentinel_pass, .. } = &self.identity;
         let mut lines = vec![format!("myid {id}")];

@@ -50,7 +50,7 @@ struct Connection {
     input: Vec<u8>,
 }
 
-pub struct Watcher {
+pub(crate) struct Watcher {
     machine: Sentinel,
     store: Store,
     config: Arc<Config>,
@@ -68,7 +68,7 @@ pub struct Watcher {
 
 /// Builds the Sentinel state machine from the configuration, or returns `None` if this process is a data node. The
 /// error text is for the operator.
-pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
+pub(crate) fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     let Some(lines) = &config.sentinel else { return Ok(None) };
     let (store, directives) = Store::open(config, lines)?;
     let line = |words: &Vec<String>| lines.iter().find(|line| line.words == *words);
@@ -96,7 +96,7 @@ pub fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
 }
 
 /// Starts monitoring.
-pub fn start(core: &Rc<Core<Watcher>>) {
+pub(crate) fn start(core: &Rc<Core<Watcher>>) {
     core.with(|watcher, io| {
         watcher.machine.start();
         for name in watcher.machine.host_names() {
@@ -137,7 +137,13 @@ impl Service for Watcher {
 }
 
 impl Watcher {
-    pub fn new(io: &mut ShardIo, machine: Sentinel, store: Store, config: Arc<Config>, signals: Signals) -> Watcher {
+    pub(crate) fn new(
+        io: &mut ShardIo,
+        machine: Sentinel,
+        store: Store,
+        config: Arc<Config>,
+        signals: Signals,
+    ) -> Watcher {
         io.watch(SIGNALS, signals.fd());
         Watcher {
             machine,

@@ -17,7 +17,7 @@ use super::{Action, Level, Sentinel};
 
 /// The stages of a failover, named as in Redis Sentinel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
+pub(super) enum Stage {
     /// Collecting votes.
     WaitStart,
     SelectReplica,
@@ -27,7 +27,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Stage::WaitStart => "wait_start",
             Stage::SelectReplica => "select_slave",
@@ -40,7 +40,7 @@ impl Stage {
 
 /// Timestamps and vote counts of a failover, for the log and INFO.
 #[derive(Clone, Debug, Default)]
-pub struct Timeline {
+pub(super) struct Timeline {
     pub epoch: u64,
     pub silent_ms: u64,
     pub votes: usize,
@@ -54,7 +54,7 @@ pub struct Timeline {
 }
 
 #[derive(Debug, Default)]
-pub struct Failover {
+pub(super) struct Failover {
     /// `None` if no failover is in progress.
     pub stage: Option<Stage>,
     pub epoch: u64,
@@ -83,16 +83,16 @@ pub struct Failover {
 
 impl Failover {
     /// Returns whether the primary may be pausing writes for a hand-over.
-    pub fn is_handing_over(&self) -> bool {
+    pub(super) fn is_handing_over(&self) -> bool {
         self.stage == Some(Stage::WaitPromotion) && self.hand_over.is_some()
     }
 
-    pub fn needs_no_votes(&self) -> bool {
+    pub(super) fn needs_no_votes(&self) -> bool {
         matches!(self.request, Some(Request::Planned | Request::Forced))
     }
 
     /// Returns whether the chosen replica has become the primary.
-    pub fn has_promoted(&self) -> bool {
+    pub(super) fn has_promoted(&self) -> bool {
         self.stage >= Some(Stage::ReconfigureReplicas)
     }
 }

@@ -7,7 +7,7 @@ use super::instance::Instance;
 
 /// The configured settings of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub(super) struct Settings {
     /// How many Sentinels have to agree that the primary is down.
     pub quorum: u32,
     pub down_after_ms: u64,
@@ -27,12 +27,12 @@ pub struct Settings {
 
 impl Settings {
     /// Returns the name of `command` on the group's nodes, after `rename-command`.
-    pub fn command_name<'a>(&'a self, command: &'a str) -> &'a str {
+    pub(super) fn command_name<'a>(&'a self, command: &'a str) -> &'a str {
         self.renamed.get(command).map_or(command, String::as_str)
     }
 }
 
-pub struct Group {
+pub(super) struct Group {
     pub name: String,
     pub settings: Settings,
     /// The epoch in which the current primary was configured.
@@ -53,27 +53,27 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn instances(&mut self) -> impl Iterator<Item = &mut Instance> {
+    pub(super) fn instances(&mut self) -> impl Iterator<Item = &mut Instance> {
         std::iter::once(&mut self.primary).chain(self.replicas.values_mut()).chain(self.sentinels.values_mut())
     }
 
     /// Returns the votes needed to lead: a majority of all known Sentinels, and at least the quorum.
-    pub fn votes_needed(&self) -> usize {
+    pub(super) fn votes_needed(&self) -> usize {
         let voters = self.sentinels.len() + 1;
         (voters / 2 + 1).max(self.settings.quorum as usize)
     }
 
     /// Whether the last vote is on disk.
-    pub fn has_saved_vote(&self) -> bool {
+    pub(super) fn has_saved_vote(&self) -> bool {
         self.vote_epoch == self.saved_vote_epoch
     }
 
-    pub fn promoted(&self) -> Option<&Instance> {
+    pub(super) fn promoted(&self) -> Option<&Instance> {
         self.failover.promoted.as_ref().and_then(|name| self.replicas.get(name))
     }
 
     /// Drops the choice of a replica that has not become the primary.
-    pub fn forget_promotion(&mut self) {
+    pub(super) fn forget_promotion(&mut self) {
         self.failover.hand_over = None;
         if let Some(promoted) = self.failover.promoted.take().and_then(|name| self.replicas.get_mut(&name)) {
             promoted.is_promoted = false;
@@ -81,7 +81,7 @@ impl Group {
     }
 
     /// Returns the node to use as the primary. During a failover this is the chosen replica, once it has been promoted.
-    pub fn current_primary(&self) -> &Instance {
+    pub(super) fn current_primary(&self) -> &Instance {
         self.promoted().filter(|_| self.failover.has_promoted()).unwrap_or(&self.primary)
     }
 }

@@ -5,23 +5,23 @@
 
 use super::address::{Address, is_host};
 
-pub const CHANNEL: &str = crate::pubsub::SENTINEL_CHANNEL;
+pub(crate) const CHANNEL: &str = crate::pubsub::SENTINEL_CHANNEL;
 
 /// The highest accepted epoch. No real count reaches it, and twice its value does not overflow.
 const MAX_EPOCH: u64 = 1 << 62;
 const MAX_ID: usize = 40;
 
 /// Whether this can be the run ID of a Sentinel.
-pub fn is_id(text: &str) -> bool {
+pub(crate) fn is_id(text: &str) -> bool {
     (1..=MAX_ID).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
-pub fn parse_epoch(text: &str) -> Option<u64> {
+pub(crate) fn parse_epoch(text: &str) -> Option<u64> {
     text.parse().ok().filter(|epoch| *epoch <= MAX_EPOCH)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hello {
+pub(crate) struct Hello {
     pub sentinel: Address,
     pub run_id: String,
     pub epoch: u64,
@@ -31,7 +31,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    pub fn parse(text: &str) -> Option<Hello> {
+    pub(crate) fn parse(text: &str) -> Option<Hello> {
         let fields: Vec<&str> = text.split(',').collect();
         let [host, port, run_id, epoch, group, primary, primary_port, config_epoch] = fields[..] else { return None };
         if !is_id(run_id) || !is_host(host) || !is_host(primary) {
@@ -47,7 +47,7 @@ impl Hello {
         })
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let Hello { sentinel, run_id, epoch, group, primary, config_epoch } = self;
         format!(
             "{},{},{run_id},{epoch},{group},{},{},{config_epoch}",

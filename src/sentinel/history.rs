@@ -2,7 +2,7 @@
 
 /// The replication IDs from INFO (`master_replid`, `master_replid2`) and their offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub(super) struct History {
     /// Empty for a node that reports none (Redis before 4.0). Such nodes count as one history.
     pub id: String,
     pub offset: u64,
@@ -13,7 +13,7 @@ pub struct History {
 impl History {
     /// The offset up to which this node has the stream of `reference`, which may have grown since it was reported.
     /// `None` if the histories are unrelated.
-    pub fn shared_with(&self, reference: &History) -> Option<u64> {
+    pub(super) fn shared_with(&self, reference: &History) -> Option<u64> {
         let shared = self.parts(self.offset).flat_map(|(id, end)| {
             reference.parts(u64::MAX).filter(move |(other, _)| *other == id).map(move |(_, other)| other.min(end))
         });
@@ -21,7 +21,7 @@ impl History {
     }
 
     /// Whether this node has every write that the node with history `other` had at the time of its report.
-    pub fn contains(&self, other: &History) -> bool {
+    pub(super) fn contains(&self, other: &History) -> bool {
         self.parts(self.offset).any(|(id, end)| id == other.id && end >= other.offset)
     }
 

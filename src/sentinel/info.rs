@@ -5,7 +5,7 @@ use super::history::History;
 use super::replies::MAX_REPLICAS;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Role {
+pub(super) enum Role {
     #[default]
     Primary,
     Replica,
@@ -13,7 +13,7 @@ pub enum Role {
 
 impl Role {
     /// The word in replies and events, which clients match on.
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Role::Primary => "master",
             Role::Replica => "slave",
@@ -22,7 +22,7 @@ impl Role {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub(super) struct Report {
     pub run_id: Option<String>,
     /// `None` if the node reports neither role. Such a node omits the other replication fields too.
     pub role: Option<Role>,
@@ -54,7 +54,7 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn parse(text: &str) -> Report {
+    pub(super) fn parse(text: &str) -> Report {
         let mut report = Report { announced: true, ..Report::default() };
         let (mut host, mut port) = (None, 0);
         let (mut parent, mut branch) = (None, None);

@@ -7,7 +7,7 @@ use super::link::LinkId;
 use super::restart::Restart;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     Primary,
     Replica,
     Sentinel,
@@ -15,7 +15,7 @@ pub enum Kind {
 
 impl Kind {
     /// The word in replies and events, which clients match on.
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Kind::Primary => "master",
             Kind::Replica => "slave",
@@ -26,7 +26,7 @@ impl Kind {
 
 /// A replica's progress in switching to a new primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reconf {
+pub(super) enum Reconf {
     #[default]
     No,
     Sent {
@@ -38,7 +38,7 @@ pub enum Reconf {
 
 /// Another Sentinel's last answer to IS-MASTER-DOWN-BY-ADDR.
 #[derive(Clone, Debug, Default)]
-pub struct Opinion {
+pub(super) struct Opinion {
     pub is_down: bool,
     pub replied_ms: u64,
     /// When the last request was sent. Its reply may still be in flight.
@@ -48,7 +48,7 @@ pub struct Opinion {
     pub leader_epoch: u64,
 }
 
-pub struct Instance {
+pub(super) struct Instance {
     pub kind: Kind,
     pub name: String,
     pub address: Address,
@@ -93,7 +93,7 @@ pub struct Instance {
 }
 
 impl Instance {
-    pub fn new(kind: Kind, name: String, address: Address, link: LinkId, now_ms: u64) -> Instance {
+    pub(super) fn new(kind: Kind, name: String, address: Address, link: LinkId, now_ms: u64) -> Instance {
         Instance {
             kind,
             name,
@@ -124,12 +124,12 @@ impl Instance {
     }
 
     /// Returns whether the instance has not been marked down in the last `ms` milliseconds.
-    pub fn was_up_for(&self, ms: u64, now_ms: u64) -> bool {
+    pub(super) fn was_up_for(&self, ms: u64, now_ms: u64) -> bool {
         self.last_down_ms.is_none_or(|at| now_ms.saturating_sub(at) > ms)
     }
 
     /// Gives the node a new role and name in its group, and resets the state of its previous role.
-    pub fn reset_as(&mut self, kind: Kind, name: String) {
+    pub(super) fn reset_as(&mut self, kind: Kind, name: String) {
         self.kind = kind;
         self.name = name;
         self.is_promoted = false;

@@ -7,18 +7,18 @@ use std::collections::VecDeque;
 use super::address::Address;
 use super::planned::HandOver;
 
-pub type LinkId = u64;
+pub(crate) type LinkId = u64;
 
 /// One of a link's two connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Line {
+pub(crate) enum Line {
     Commands,
     /// Subscribed to hello messages. Only links to nodes have this connection.
     Hellos,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     #[default]
     Down,
     Connecting {
@@ -31,7 +31,7 @@ pub enum State {
 
 /// A request that is awaiting its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Pending {
+pub(crate) enum Pending {
     /// The reply is ignored. Later reports show whether the command worked.
     Ignored,
     Ping,
@@ -58,7 +58,7 @@ pub enum Pending {
 
 /// The instance that a link belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub(crate) enum Owner {
     Primary {
         group: String,
     },
@@ -75,7 +75,7 @@ pub enum Owner {
 /// Maximum pending requests on a link, per group that uses it. Beyond this, periodic requests are skipped.
 const MAX_PENDING: usize = 100;
 
-pub struct Link {
+pub(crate) struct Link {
     pub owner: Owner,
     pub address: Address,
     /// Number of groups that use the link.
@@ -119,7 +119,7 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn new(owner: Owner, address: Address, now_ms: u64) -> Link {
+    pub(crate) fn new(owner: Owner, address: Address, now_ms: u64) -> Link {
         Link {
             owner,
             address,
@@ -149,7 +149,7 @@ impl Link {
         }
     }
 
-    pub fn state(&mut self, line: Line) -> &mut State {
+    pub(crate) fn state(&mut self, line: Line) -> &mut State {
         match line {
             Line::Commands => &mut self.commands,
             Line::Hellos => &mut self.hellos,
@@ -157,12 +157,12 @@ impl Link {
     }
 
     /// Whether commands can be sent.
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         matches!(self.commands, State::Up { .. })
     }
 
     /// Returns when the command connection was established.
-    pub fn up_since(&self) -> Option<u64> {
+    pub(crate) fn up_since(&self) -> Option<u64> {
         match self.commands {
             State::Up { since_ms } => Some(since_ms),
             State::Down | State::Connecting { .. } => None,
@@ -170,13 +170,13 @@ impl Link {
     }
 
     /// Whether one of its connections is missing.
-    pub fn is_disconnected(&self) -> bool {
+    pub(crate) fn is_disconnected(&self) -> bool {
         let is_subscribed = matches!(self.hellos, State::Up { .. }) || matches!(self.owner, Owner::Sentinel { .. });
         !(self.is_up() && is_subscribed)
     }
 
     /// Returns whether the link is up and has room for a non-urgent request.
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.is_up() && self.pending.len() < MAX_PENDING * self.users
     }
 }

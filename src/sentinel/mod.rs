@@ -11,24 +11,24 @@
 //!
 //! Behaviour, names and texts match the Sentinels of Redis 7.2 and Valkey 9, which can be in the same quorum.
 
-pub mod address;
+pub(crate) mod address;
 mod commands;
-pub mod directives;
-pub mod driver;
+pub(crate) mod directives;
+pub(crate) mod driver;
 mod failover;
 mod group;
-pub mod hello;
+pub(crate) mod hello;
 mod history;
 mod info;
 mod instance;
-pub mod link;
+pub(crate) mod link;
 mod monitor;
 mod periods;
 mod planned;
 mod replies;
 mod restart;
 mod runtime_config;
-pub mod scripts;
+pub(crate) mod scripts;
 mod selection;
 #[cfg(test)]
 mod simulator;
@@ -55,7 +55,7 @@ use replies::Change;
 use scripts::Scripts;
 
 /// An input to the state machine.
-pub enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// A connection was established, with these local and peer addresses.
     Connected {
         link: LinkId,
@@ -90,7 +90,7 @@ pub enum Event<'a> {
 
 /// An output of the state machine, for the driver to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Opens a connection. The result is [`Event::Connected`] or [`Event::Lost`].
     Connect {
         link: LinkId,
@@ -172,7 +172,7 @@ const MAX_SLEEP_MS: u64 = 1000;
 
 /// This Sentinel's ID, announced address and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// Empty until it is loaded or generated.
     pub id: String,
     pub announce_ip: Option<String>,
@@ -192,7 +192,7 @@ struct Crashes {
     after_promotion: bool,
 }
 
-pub struct Sentinel {
+pub(crate) struct Sentinel {
     pub identity: Identity,
     names: Names,
     epoch: u64,
@@ -223,7 +223,7 @@ pub struct Sentinel {
 }
 
 impl Sentinel {
-    pub fn new(seed: u64, now_ms: u64) -> Sentinel {
+    pub(crate) fn new(seed: u64, now_ms: u64) -> Sentinel {
         Sentinel {
             identity: Identity::default(),
             names: Names::default(),
@@ -249,7 +249,7 @@ impl Sentinel {
     }
 
     /// Logs the ID and emits `+monitor` for each group. Call after loading the directives.
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         info!("Sentinel ID is {}", self.identity.id);
         let monitored: Vec<(String, String)> = self
             .groups
@@ -265,23 +265,23 @@ impl Sentinel {
     }
 
     /// Takes the pending actions. Call after each [`Sentinel::handle`] and each command.
-    pub fn take_actions(&mut self) -> Vec<Action> {
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
     /// Returns whether [`Sentinel::directives`] must be saved before any action or reply is sent, and clears the flag.
     /// Report the outcome of the save to [`Sentinel::saved`].
-    pub fn take_unsaved(&mut self) -> bool {
+    pub(crate) fn take_unsaved(&mut self) -> bool {
         std::mem::take(&mut self.unsaved) | self.names.take_changed()
     }
 
     /// When to send [`Event::Woken`].
-    pub fn wakes_at(&self) -> u64 {
+    pub(crate) fn wakes_at(&self) -> u64 {
         self.clock.wake_ms
     }
 
     /// The host names that are in use.
-    pub fn host_names(&self) -> Vec<String> {
+    pub(crate) fn host_names(&self) -> Vec<String> {
         let mut hosts: Vec<String> = self.links.values().map(|link| link.address.host.clone()).collect();
         hosts.retain(|host| host.parse::<IpAddr>().is_err());
         hosts.sort();
@@ -290,7 +290,7 @@ impl Sentinel {
     }
 
     /// Processes an event.
-    pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
+    pub(crate) fn handle(&mut self, event: Event<'_>, now_ms: u64) {
         self.set_time(now_ms);
         let link = match event {
             Event::Connected { link, .. } | Event::Lost { link, .. } | Event::Replied { link, .. } => Some(link),
@@ -332,7 +332,7 @@ impl Sentinel {
     }
 
     /// Runs all work that the passage of time or the last event may have made due.
-    pub fn run_due_work(&mut self) {
+    pub(crate) fn run_due_work(&mut self) {
         self.unsaved |= self.save_again_ms.is_some_and(|at_ms| self.clock.is_due(at_ms));
         self.names.trim(self.links.values().map(|link| link.address.host.as_str()));
         if let Some(since) = self.tilt_since

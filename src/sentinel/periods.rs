@@ -1,11 +1,11 @@
 //! Sentinel's intervals and timeouts, which `SENTINEL DEBUG` shows and changes.
 
 /// Upper limit of any period: far above practical values, but low enough that sums of times cannot overflow.
-pub const MAX_PERIOD_MS: u64 = 1 << 40;
+pub(super) const MAX_PERIOD_MS: u64 = 1 << 40;
 
 /// All values are in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Periods {
+pub(super) struct Periods {
     pub info_ms: u64,
     pub ping_ms: u64,
     pub ask_ms: u64,
@@ -43,7 +43,7 @@ impl Default for Periods {
 
 impl Periods {
     /// Returns all periods with their names, in Redis's order.
-    pub fn named(&mut self) -> [(&'static str, &mut u64); 13] {
+    pub(super) fn named(&mut self) -> [(&'static str, &mut u64); 13] {
         [
             ("info-period", &mut self.info_ms),
             ("ping-period", &mut self.ping_ms),

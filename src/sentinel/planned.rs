@@ -41,7 +41,7 @@ const TAKEOVER_MS: u64 = 3000;
 pub(super) const ABANDONED_MS: u64 = TAKEOVER_MS + 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub(super) enum Request {
     /// `SENTINEL FAILOVER name`: proceeds even without votes, or if the primary is down.
     Planned,
     /// `SENTINEL FAILOVER name COORDINATED`.
@@ -52,7 +52,7 @@ pub enum Request {
 
 /// The last step that the leader has taken in a hand-over from a healthy primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandOver {
+pub(crate) enum HandOver {
     /// FAILOVER TO was sent.
     Delegated,
     /// FAILOVER ABORT was sent.

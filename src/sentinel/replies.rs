@@ -26,7 +26,7 @@ const MAX_SENTINELS: usize = 100;
 
 /// Whether a reply may require further work. Most replies only confirm that an instance is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(super) enum Change {
     None,
     Some,
 }

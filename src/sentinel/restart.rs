@@ -20,7 +20,7 @@ const SEARCH_MS: u64 = 10_000;
 const DOUBT_PERIODS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Restart {
+pub(super) enum Restart {
     #[default]
     None,
     /// The node has restarted, and has not finished loading its files.

@@ -9,7 +9,7 @@ const MAX_TRIES: u32 = 10;
 /// The exit code with which a script requests a retry.
 const TRY_AGAIN: i32 = 1;
 
-pub struct Job {
+pub(crate) struct Job {
     id: u64,
     pub words: Vec<String>,
     pub tries: u32,
@@ -21,13 +21,13 @@ pub struct Job {
 }
 
 #[derive(Default)]
-pub struct Scripts {
+pub(crate) struct Scripts {
     pub jobs: Vec<Job>,
     next: u64,
 }
 
 impl Scripts {
-    pub fn add(&mut self, words: Vec<String>) {
+    pub(crate) fn add(&mut self, words: Vec<String>) {
         self.jobs.push(Job { id: self.next, words, tries: 0, at_ms: 0, is_running: false, pid: 0 });
         self.next += 1;
         if self.jobs.len() > MAX_QUEUED
@@ -37,7 +37,7 @@ impl Scripts {
         }
     }
 
-    pub fn running(&self) -> usize {
+    pub(crate) fn running(&self) -> usize {
         self.jobs.iter().filter(|job| job.is_running).count()
     }
 }
@@ -70,7 +70,7 @@ impl Sentinel {
     }
 
     /// Records the process ID of a started job.
-    pub fn script_started(&mut self, job: u64, pid: u32) {
+    pub(crate) fn script_started(&mut self, job: u64, pid: u32) {
         if let Some(job) = self.scripts.jobs.iter_mut().find(|known| known.id == job) {
             job.pid = pid;
         }

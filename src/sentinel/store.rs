@@ -24,7 +24,7 @@ const ALWAYS_SAVED: [&str; 6] =
 const PRIMARY: &str = "known-primary";
 
 #[derive(Clone, Debug, Default)]
-pub struct Store {
+pub(crate) struct Store {
     state_file: Option<PathBuf>,
     /// The directives of the configuration, if a state file is used.
     configured: Vec<Vec<String>>,
@@ -33,7 +33,7 @@ pub struct Store {
 impl Store {
     /// Opens the store, and returns it with the initial directives, each without the leading word `sentinel`. The error
     /// text is for the operator.
-    pub fn open(config: &Config, lines: &[SentinelLine]) -> Result<(Store, Vec<Vec<String>>), String> {
+    pub(crate) fn open(config: &Config, lines: &[SentinelLine]) -> Result<(Store, Vec<Vec<String>>), String> {
         let configured = deduplicate(config.file.as_deref(), lines);
         let path = configured.iter().rev().find_map(|words| match &words[..] {
             [name, path] if name.eq_ignore_ascii_case("state-file") => Some(PathBuf::from(byte_text::decode_os(path))),
@@ -83,7 +83,7 @@ impl Store {
     }
 
     /// Saves the directives. Returns whether that succeeded, and logs the reason if not.
-    pub fn save(&self, config: &Config, lines: &[String]) -> bool {
+    pub(crate) fn save(&self, config: &Config, lines: &[String]) -> bool {
         let result = match &self.state_file {
             None => config::rewrite_sentinel(config, lines),
             Some(path) => config::replace(path, self.text(lines).as_bytes()).map_err(|error| error.to_string()),

@@ -126,7 +126,7 @@ impl Sentinel {
     }
 
     /// Handles the outcome of a save: pending votes become valid on success, and are withdrawn on failure.
-    pub fn saved(&mut self, is_saved: bool) {
+    pub(crate) fn saved(&mut self, is_saved: bool) {
         self.save_again_ms = (!is_saved).then_some(self.clock.now_ms + SAVE_RETRY_MS);
         let voted = self.groups.values().filter(|group| !group.has_saved_vote()).map(|group| group.name.clone());
         for name in voted.collect::<Vec<_>>() {
@@ -169,7 +169,7 @@ impl Sentinel {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub(super) struct Tally {
     pub needed: usize,
     /// Votes cast in this epoch or a later one.
     pub given: usize,

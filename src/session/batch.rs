@@ -19,7 +19,7 @@ use crate::transaction::watch::Watched;
 
 /// The client and session settings that a command runs with.
 #[derive(Clone, Copy)]
-pub struct Origin {
+pub(crate) struct Origin {
     /// The connection that awaits the reply.
     pub socket: SocketId,
     /// The reply's sequence number in the connection's reply queue.
@@ -39,7 +39,7 @@ pub struct Origin {
 
 /// A command sent to the shard that owns its keys.
 #[derive(Clone, Copy)]
-pub struct Request {
+pub(crate) struct Request {
     pub origin: Origin,
     pub command: CommandId,
     /// The slot of the command's key, if it has a key and the sender knew the slot.
@@ -57,7 +57,7 @@ pub struct Request {
 
 /// The result of executing a request.
 #[derive(Clone, Copy, Default)]
-pub struct Response {
+pub(crate) struct Response {
     /// The end of the reply in `replies`. It starts at the end of the previous reply.
     pub end: Mark,
     pub nanoseconds: u64,
@@ -73,14 +73,14 @@ pub struct Response {
 }
 
 /// Marks a batch as one MULTI block, which runs completely or not at all.
-pub struct Block {
+pub(crate) struct Block {
     /// Keys that must not have changed since they were watched.
     pub watched: Vec<Watched>,
     pub verdict: Verdict,
 }
 
 /// The outcome of a MULTI block as a whole.
-pub enum Verdict {
+pub(crate) enum Verdict {
     Runs,
     /// A watched key has changed.
     WatchFailed,
@@ -89,7 +89,7 @@ pub enum Verdict {
 }
 
 #[derive(Default)]
-pub struct Batch {
+pub(crate) struct Batch {
     data: Vec<u8>,
     spans: Vec<Span>,
     large_args: Vec<Bytes>,
@@ -106,7 +106,7 @@ const MAX_REUSED_BYTES: usize = 256 * 1024;
 
 impl Batch {
     /// Appends a command and returns the size of its arguments in bytes. `slot` is the slot of its key, if known.
-    pub fn push(&mut self, origin: Origin, command: CommandId, args: &Args<'_>, slot: Option<u16>) -> usize {
+    pub(crate) fn push(&mut self, origin: Origin, command: CommandId, args: &Args<'_>, slot: Option<u16>) -> usize {
         let (first_byte, first_span, first_big) = (self.data.len(), self.spans.len(), self.large_args.len());
         if let Some(frame) = args.frame() {
             let (_, spans, _) = args.parts();
@@ -144,29 +144,29 @@ impl Batch {
     }
 
     /// Returns the size of the arguments, excluding large ones that are stored separately.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.data.len()
     }
 
     /// Returns the memory that the batch holds, including large arguments.
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         let spans = self.spans.len() * size_of::<Span>();
         self.data.len() + spans + self.large_args.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// Returns whether the batch belongs to heavy clients. Heavy and light clients never share a batch.
     #[inline]
-    pub fn is_heavy(&self) -> bool {
+    pub(crate) fn is_heavy(&self) -> bool {
         self.requests.first().is_some_and(|request| request.origin.heavy)
     }
 
     /// Returns whether every request has a response.
-    pub fn is_executed(&self) -> bool {
+    pub(crate) fn is_executed(&self) -> bool {
         self.responses.len() == self.requests.len()
     }
 
     /// Returns the arguments of a request.
-    pub fn args(&self, request: &Request) -> Args<'_> {
+    pub(crate) fn args(&self, request: &Request) -> Args<'_> {
         let data = &self.data[request.first_byte..request.first_byte + request.bytes as usize];
         let spans = &self.spans[request.first_span..request.first_span + request.spans as usize];
         if request.framed {
@@ -177,12 +177,16 @@ impl Batch {
 
     /// Calls `execute` for each request in `which`. It must write one reply and return the result. All earlier requests
     /// must have been executed.
-    pub fn execute(&mut self, which: Range<usize>, mut execute: impl FnMut(&Request, &Args<'_>, &mut Out) -> Response) {
+    pub(crate) fn execute(
+        &mut self,
+        which: Range<usize>,
+        mut execute: impl FnMut(&Request, &Args<'_>, &mut Out) -> Response,
+    ) {
         self.execute_while(which, |request, args, out| Some(execute(request, args, out)));
     }
 
     /// Like [`Batch::execute`], but stops at the first request for which `execute` returns `None`.
-    pub fn execute_while(
+    pub(crate) fn execute_while(
         &mut self,
         which: Range<usize>,
         mut execute: impl FnMut(&Request, &Args<'_>, &mut Out) -> Option<Response>,
@@ -198,7 +202,7 @@ impl Batch {
     }
 
     /// Empties the batch for reuse. Returns `None` if it has grown too large to keep.
-    pub fn recycle(mut self: Box<Batch>) -> Option<Box<Batch>> {
+    pub(crate) fn recycle(mut self: Box<Batch>) -> Option<Box<Batch>> {
         if self.data.capacity() + self.replies.buf.capacity() > MAX_REUSED_BYTES {
             return None;
         }

@@ -28,7 +28,7 @@ use crate::transaction::watch::{WatchList, Watched};
 
 /// A connection's input state.
 #[derive(Default)]
-pub struct Input {
+pub(crate) struct Input {
     pub parser: Parser,
     /// The bytes of an incomplete command, or of commands that wait for the client to resume.
     pub bytes: QueryBuffer,
@@ -39,77 +39,77 @@ pub struct Input {
 }
 
 /// A client and its input. They are separate so that a command can borrow the input while it mutates the client.
-pub struct Connection {
+pub(crate) struct Connection {
     pub input: Input,
     pub client: Client,
 }
 
 /// The set of reasons why a client's next command cannot run yet. An empty set means that it can.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PauseReason(u16);
+pub(crate) struct PauseReason(u16);
 
 impl PauseReason {
     /// The next command waits for the replies to all earlier commands.
-    pub const BARRIER: PauseReason = PauseReason(1);
+    pub(crate) const BARRIER: PauseReason = PauseReason(1);
     /// A coordinator task is executing the client's command.
-    pub const TASK: PauseReason = PauseReason(1 << 1);
+    pub(crate) const TASK: PauseReason = PauseReason(1 << 1);
     /// The outbox to another shard is full, or slots are about to move between shards.
-    pub const OUTBOX: PauseReason = PauseReason(1 << 2);
+    pub(crate) const OUTBOX: PauseReason = PauseReason(1 << 2);
     /// The client is not reading its replies.
-    pub const OUTPUT: PauseReason = PauseReason(1 << 3);
+    pub(crate) const OUTPUT: PauseReason = PauseReason(1 << 3);
     /// CLIENT PAUSE is in effect.
-    pub const PAUSE: PauseReason = PauseReason(1 << 4);
+    pub(crate) const PAUSE: PauseReason = PauseReason(1 << 4);
     /// The client has used up its share of this tick.
-    pub const TURN: PauseReason = PauseReason(1 << 5);
+    pub(crate) const TURN: PauseReason = PauseReason(1 << 5);
     /// No more input is read. The connection closes once its replies are sent.
-    pub const ENDING: PauseReason = PauseReason(1 << 6);
+    pub(crate) const ENDING: PauseReason = PauseReason(1 << 6);
     /// Too many of the client's replies are pending on other shards.
-    pub const REPLIES: PauseReason = PauseReason(1 << 7);
+    pub(crate) const REPLIES: PauseReason = PauseReason(1 << 7);
     /// A multi-shard command or MULTI block is in progress.
-    pub const TRANSACTION: PauseReason = PauseReason(1 << 8);
+    pub(crate) const TRANSACTION: PauseReason = PauseReason(1 << 8);
     /// A blocking command is waiting for a key or its timeout.
-    pub const BLOCKED: PauseReason = PauseReason(1 << 9);
+    pub(crate) const BLOCKED: PauseReason = PauseReason(1 << 9);
     /// The connection is being handed over to the control executor.
-    pub const LEAVING: PauseReason = PauseReason(1 << 10);
+    pub(crate) const LEAVING: PauseReason = PauseReason(1 << 10);
     /// Eviction must free memory for the next command.
-    pub const MEMORY: PauseReason = PauseReason(1 << 11);
+    pub(crate) const MEMORY: PauseReason = PauseReason(1 << 11);
     /// The next command reads data that the primary's stream may be about to change.
-    pub const STREAM: PauseReason = PauseReason(1 << 12);
+    pub(crate) const STREAM: PauseReason = PauseReason(1 << 12);
     /// The connection is about to move to another shard.
-    pub const MOVING: PauseReason = PauseReason(1 << 13);
+    pub(crate) const MOVING: PauseReason = PauseReason(1 << 13);
     /// The client is heavy and is waiting for a time slice.
-    pub const SLICE: PauseReason = PauseReason(1 << 14);
+    pub(crate) const SLICE: PauseReason = PauseReason(1 << 14);
     /// A command is in progress and has not replied yet.
-    pub const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
+    pub(crate) const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 
     #[inline]
-    pub fn any(self) -> bool {
+    pub(crate) fn any(self) -> bool {
         self.0 != 0
     }
 
-    pub fn has(self, other: PauseReason) -> bool {
+    pub(crate) fn has(self, other: PauseReason) -> bool {
         self.0 & other.0 != 0
     }
 
-    pub fn add(&mut self, other: PauseReason) {
+    pub(crate) fn add(&mut self, other: PauseReason) {
         self.0 |= other.0;
     }
 
-    pub fn remove(&mut self, other: PauseReason) {
+    pub(crate) fn remove(&mut self, other: PauseReason) {
         self.0 &= !other.0;
     }
 }
 
 /// A position between two replies in a client's output.
 #[derive(Clone, Copy)]
-pub struct ReplyStart {
+pub(crate) struct ReplyStart {
     out: Mark,
     /// The number of earlier replies in the reply queue.
     waiting: usize,
 }
 
 /// A client's identity and connection metadata.
-pub struct Identity {
+pub(crate) struct Identity {
     pub ends: Endpoints,
     /// The path of the Unix socket that the client connected through.
     pub unix_path: Option<String>,
@@ -125,7 +125,7 @@ pub struct Identity {
 
 /// A client's traffic statistics since it connected.
 #[derive(Default)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     pub last_command: Option<CommandId>,
     pub active_ms: u64,
     pub received_bytes: u64,
@@ -136,7 +136,7 @@ pub struct Traffic {
 
 /// A client's MULTI and WATCH state.
 #[derive(Default)]
-pub struct MultiState {
+pub(crate) struct MultiState {
     /// The commands queued for EXEC.
     pub queued: Option<Box<Multi>>,
     /// The block that EXEC is running.
@@ -150,7 +150,7 @@ pub struct MultiState {
 }
 
 /// A blocked command, stored with its client.
-pub struct Blocked {
+pub(crate) struct Blocked {
     pub waiter: Waiter,
     pub command: CommandId,
     pub args: OwnedArgs,
@@ -170,7 +170,7 @@ pub struct Blocked {
 
 /// Which other shards hold back a client's forwarded commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum HeldBackOn {
+pub(crate) enum HeldBackOn {
     #[default]
     Nowhere,
     Everywhere,
@@ -179,7 +179,7 @@ pub enum HeldBackOn {
 }
 
 impl HeldBackOn {
-    pub fn is_on(self, shard: ExecutorId) -> bool {
+    pub(crate) fn is_on(self, shard: ExecutorId) -> bool {
         match self {
             HeldBackOn::Nowhere => false,
             HeldBackOn::Everywhere => true,
@@ -189,7 +189,7 @@ impl HeldBackOn {
 }
 
 /// A client's pending output.
-pub struct Output {
+pub(crate) struct Output {
     pub replies: Replies,
     /// Replies to be sent next.
     pub ready: Out,
@@ -224,7 +224,7 @@ pub struct Output {
 }
 
 /// The state of a connection on its shard, excluding its input.
-pub struct Client {
+pub(crate) struct Client {
     pub id: u64,
     pub socket: SocketId,
     pub identity: Identity,
@@ -255,7 +255,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(
+    pub(crate) fn new(
         id: u64,
         socket: SocketId,
         ends: Endpoints,
@@ -315,7 +315,7 @@ impl Client {
 
     /// Applies backpressure: pauses the client if it has too many commands, or too many bytes, in flight to other
     /// shards.
-    pub fn limit_replies(&mut self) {
+    pub(crate) fn limit_replies(&mut self) {
         if self.output.replies.len() >= MAX_PENDING_REPLIES
             || self.output.replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES
         {
@@ -327,12 +327,12 @@ impl Client {
     /// Neither is a tracking client, because an invalidation could overtake the reply to a read in an interrupted
     /// batch.
     #[inline]
-    pub fn is_heavy(&self) -> bool {
+    pub(crate) fn is_heavy(&self) -> bool {
         self.traffic.usage.is_heavy() && !self.session.modes.from_primary && self.tracking.is_none()
     }
 
     /// Returns the context for the client's next command, on whichever shard it runs.
-    pub fn origin(&self) -> Origin {
+    pub(crate) fn origin(&self) -> Origin {
         Origin {
             socket: self.socket,
             sequence: self.output.replies.next_sequence(),
@@ -348,12 +348,12 @@ impl Client {
 
     /// Returns whether a command counts as an access to its keys.
     #[inline]
-    pub fn touches(&self, commands: &Commands, id: CommandId) -> bool {
+    pub(crate) fn touches(&self, commands: &Commands, id: CommandId) -> bool {
         !self.session.no_touch || commands.get(id).name == "touch"
     }
 
     /// Ends the effect of CLIENT CACHING after a command, unless that is a CLIENT command or is inside MULTI.
-    pub fn end_caching(&mut self, commands: &Commands, id: Option<CommandId>) {
+    pub(crate) fn end_caching(&mut self, commands: &Commands, id: Option<CommandId>) {
         let Some(settings) = &mut self.tracking else { return };
         if settings.caching
             && !self.session.modes.in_multi
@@ -366,24 +366,24 @@ impl Client {
 
     /// Captures the routing flags for a newly arrived command, so that they stay fixed while it waits.
     #[inline]
-    pub fn begin_routing(&mut self) {
+    pub(crate) fn begin_routing(&mut self) {
         self.routing =
             self.routing.with(Routing::ASKING, self.session.asking).with(Routing::READ_ONLY, self.session.read_only);
     }
 
     /// Returns the position at which the next reply will start.
-    pub fn reply_start(&self) -> ReplyStart {
+    pub(crate) fn reply_start(&self) -> ReplyStart {
         ReplyStart { out: self.output.ready.end(), waiting: self.output.replies.len() }
     }
 
     /// Discards the reply written since `start`, because the client has suppressed it.
-    pub fn drop_reply(&mut self, start: ReplyStart) {
+    pub(crate) fn drop_reply(&mut self, start: ReplyStart) {
         self.output.ready.truncate(start.out);
         self.output.replies.unstash(start.waiting);
     }
 
     /// Returns the size of all pending output, in bytes.
-    pub fn output_bytes(&self) -> usize {
+    pub(crate) fn output_bytes(&self) -> usize {
         let deferred = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());
         let unsaved = self.output.awaiting_fsync.as_ref().map_or(0, |unsaved| unsaved.1.len());
@@ -392,13 +392,13 @@ impl Client {
 
     /// Returns the number of bytes written for the client but not yet passed to its socket.
     #[inline]
-    pub fn written_bytes(&self) -> usize {
+    pub(crate) fn written_bytes(&self) -> usize {
         self.output.ready.len() + self.output.replies.stashed_bytes()
     }
 
     /// Appends an out-of-band message. `hard_limit` is the output limit in bytes, or 0 for none. Returns whether the
     /// caller must add the client to the flush list.
-    pub fn push(&mut self, message: &Out, hard_limit: u64) -> bool {
+    pub(crate) fn push(&mut self, message: &Out, hard_limit: u64) -> bool {
         if self.output.overflowed || self.paused_by.has(PauseReason::ENDING) {
             return false;
         }
@@ -412,12 +412,12 @@ impl Client {
     }
 
     /// Returns the peer address as Redis prints it: `ip:port`, or `path:0` for a Unix socket.
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         self.format_address(self.identity.ends.peer)
     }
 
     /// Returns the local address in the same format as [`Client::address`].
-    pub fn local_address(&self) -> String {
+    pub(crate) fn local_address(&self) -> String {
         self.format_address(self.identity.ends.local)
     }
 
@@ -430,7 +430,7 @@ impl Client {
     }
 
     /// Restores the state of a new connection, for RESET.
-    pub fn reset(&mut self, users: &Users) {
+    pub(crate) fn reset(&mut self, users: &Users) {
         self.identity.name.clear();
         // As in Redis, RESET ends CLIENT REPLY OFF and gets a reply, unless CLIENT REPLY SKIP applies to it.
         self.output.muted &= self.session.reply_mode != ReplyMode::Off;

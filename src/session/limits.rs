@@ -15,4 +15,4 @@ pub const KEEP_BUFFER_BYTES: usize = 64 * 1024;
 pub const SPARE_BUFFERS: usize = 128;
 
 /// The number of sweeps that together visit every client once. There are ten sweeps per second.
-pub const SWEEP_PARTS: usize = 10;
+pub(crate) const SWEEP_PARTS: usize = 10;

@@ -9,16 +9,16 @@
 //!
 //! Never reads or writes a socket, and knows nothing about how keys are stored. `shard/clients/` does the I/O.
 
-pub mod batch;
-pub mod client;
-pub mod limits;
-pub mod multi;
-pub mod placement;
-pub mod query_buffer;
-pub mod reply_queue;
+pub(crate) mod batch;
+pub(crate) mod client;
+pub(crate) mod limits;
+pub(crate) mod multi;
+pub(crate) mod placement;
+pub(crate) mod query_buffer;
+pub(crate) mod reply_queue;
 mod replying;
-pub mod table;
-pub mod usage;
+pub(crate) mod table;
+pub(crate) mod usage;
 
 use std::rc::Rc;
 
@@ -28,7 +28,7 @@ use crate::resp::Proto;
 
 /// Modes that take a client's commands off the direct execution path. All are false for nearly every client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Modes {
+pub(crate) struct Modes {
     /// Whether commands are being queued after MULTI.
     pub in_multi: bool,
     /// Whether EXEC is running the queued commands.
@@ -39,36 +39,36 @@ pub struct Modes {
 
 impl Modes {
     #[inline]
-    pub fn any(self) -> bool {
+    pub(crate) fn any(self) -> bool {
         self != Modes::default()
     }
 }
 
 /// The flags that determine a command's redirection in cluster mode. They travel with the command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Routing(u8);
+pub(crate) struct Routing(u8);
 
 impl Routing {
-    pub const ASKING: Routing = Routing(1);
-    pub const READ_ONLY: Routing = Routing(1 << 1);
+    pub(crate) const ASKING: Routing = Routing(1);
+    pub(crate) const READ_ONLY: Routing = Routing(1 << 1);
     /// The client uses TLS. This flag and `IPV6` select which address of another node a redirection gives.
-    pub const TLS: Routing = Routing(1 << 2);
-    pub const IPV6: Routing = Routing(1 << 3);
+    pub(crate) const TLS: Routing = Routing(1 << 2);
+    pub(crate) const IPV6: Routing = Routing(1 << 3);
 
     #[inline]
-    pub fn has(self, flag: Routing) -> bool {
+    pub(crate) fn has(self, flag: Routing) -> bool {
         self.0 & flag.0 != 0
     }
 
     #[inline]
-    pub fn with(self, flag: Routing, on: bool) -> Routing {
+    pub(crate) fn with(self, flag: Routing, on: bool) -> Routing {
         Routing(self.0 & !flag.0 | if on { flag.0 } else { 0 })
     }
 }
 
 /// The context that commands run in. `U` is the user: the shard's own copy, or the user's name while the session moves
 /// between shards.
-pub struct Session<U = Rc<User>> {
+pub(crate) struct Session<U = Rc<User>> {
     pub database: usize,
     pub proto: Proto,
     /// The ACL user, or `None` for the node's internal sessions, such as the primary's stream.
@@ -112,7 +112,7 @@ impl<U> Session<U> {
 
 impl Session<String> {
     /// Attaches a moved session to a shard's user table. Returns `None` if its user is not in the table.
-    pub fn attach(&self, users: &Users) -> Option<Session> {
+    pub(crate) fn attach(&self, users: &Users) -> Option<Session> {
         let mut session = self.with_user(Some(users.get(self.user.as_ref()?.as_bytes())?.clone()));
         session.update_user(users);
         Some(session)
@@ -121,12 +121,12 @@ impl Session<String> {
 
 impl Session {
     /// Converts the session to a form that can be sent to another shard.
-    pub fn detach(self) -> Session<String> {
+    pub(crate) fn detach(self) -> Session<String> {
         self.with_user(self.user.as_ref().map(|user| user.name().to_owned()))
     }
 
     /// Creates an internal session, which has all permissions.
-    pub fn internal() -> Session {
+    pub(crate) fn internal() -> Session {
         Session {
             database: 0,
             proto: Proto::Resp2,
@@ -144,25 +144,25 @@ impl Session {
     }
 
     /// Creates the session for a new connection.
-    pub fn new(users: &Users) -> Session {
+    pub(crate) fn new(users: &Users) -> Session {
         let mut session = Session { logged_in: users.allows_anonymous(), ..Session::internal() };
         session.set_user(users.default_user().clone(), users.allows_anonymous());
         session
     }
 
     /// Clears ASKING after a command, unless a MULTI block is being queued.
-    pub fn end_asking(&mut self) {
+    pub(crate) fn end_asking(&mut self) {
         self.asking &= self.modes.in_multi;
     }
 
-    pub fn log_in(&mut self, user: Rc<User>) {
+    pub(crate) fn log_in(&mut self, user: Rc<User>) {
         self.logged_in = true;
         self.set_user(user, true);
     }
 
     /// Refreshes the user after an ACL change. A logged-in session stays logged in, even if its user is disabled or
     /// gets a new password.
-    pub fn update_user(&mut self, users: &Users) {
+    pub(crate) fn update_user(&mut self, users: &Users) {
         if let Some(user) = self.user.as_ref().and_then(|user| users.get(user.name().as_bytes())) {
             self.set_user(user.clone(), self.logged_in || users.allows_anonymous());
         }
@@ -174,25 +174,25 @@ impl Session {
         self.user = Some(user);
     }
 
-    pub fn user(&self) -> Option<&Rc<User>> {
+    pub(crate) fn user(&self) -> Option<&Rc<User>> {
         self.user.as_ref()
     }
 
     #[inline]
-    pub fn is_authenticated(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.authenticated
     }
 
     /// Returns whether commands need permission checks, because the session is unauthenticated or its user is
     /// restricted.
     #[inline]
-    pub fn needs_acl_check(&self) -> bool {
+    pub(crate) fn needs_acl_check(&self) -> bool {
         self.needs_acl_check
     }
 
     /// Returns the user if its commands need permission checks.
     #[inline]
-    pub fn restricted_user(&self) -> Option<&Rc<User>> {
+    pub(crate) fn restricted_user(&self) -> Option<&Rc<User>> {
         self.user.as_ref().filter(|_| self.needs_acl_check)
     }
 }

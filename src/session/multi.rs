@@ -9,7 +9,7 @@ use crate::journal::log::LogBlock;
 use crate::resp::{Args, Out};
 
 /// The commands a client has queued since MULTI.
-pub struct Multi {
+pub(crate) struct Multi {
     pub batch: Box<Batch>,
     /// The database the next command will run in.
     pub database: usize,
@@ -21,7 +21,7 @@ pub struct Multi {
 
 /// The resources that a block needs, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Needs {
+pub(crate) enum Needs {
     /// Only the keys that its commands name.
     Keys,
     /// State on the client's own shard.
@@ -33,7 +33,7 @@ pub enum Needs {
 }
 
 impl Needs {
-    pub fn of(command: &Command, args: &Args<'_>) -> Needs {
+    pub(crate) fn of(command: &Command, args: &Args<'_>) -> Needs {
         match command.handler {
             Handler::Data(_) if uses_pattern_keys(command.name, args) => Needs::Everything,
             Handler::Data(_) => Needs::Keys,
@@ -74,7 +74,7 @@ impl Needs {
 }
 
 /// A block that is running.
-pub struct Running {
+pub(crate) struct Running {
     pub batch: Box<Batch>,
     pub next: usize,
     /// The combined traits of all commands in the block.
@@ -99,7 +99,7 @@ pub struct Running {
 
 /// Tracks a block's reply, which becomes invalid if the node loses the block's slot before the block ends.
 #[derive(Clone, Copy)]
-pub struct Tentative {
+pub(crate) struct Tentative {
     pub slot: u16,
     /// The start of the reply, or `None` once part of it may have been sent.
     pub start: Option<ReplyStart>,
@@ -107,21 +107,21 @@ pub struct Tentative {
 
 impl Multi {
     /// Returns the number of queued commands.
-    pub fn commands(&self) -> usize {
+    pub(crate) fn commands(&self) -> usize {
         self.batch.requests.len()
     }
 
     /// Returns the size of the queued commands, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.batch.held_bytes()
     }
 
-    pub fn fail(&mut self) {
+    pub(crate) fn fail(&mut self) {
         self.failed = true;
     }
 
     /// Returns the combined traits of all queued commands.
-    pub fn traits(&self) -> CombinedFlags {
+    pub(crate) fn traits(&self) -> CombinedFlags {
         self.traits
     }
 }

@@ -20,7 +20,7 @@ const UNEVEN_GAP: f64 = 0.25;
 /// reverse the imbalance.
 const MAX_GAP_FRACTION: f64 = 0.75;
 /// The maximum number of moves per plan. Further moves wait for the next round.
-pub const MAX_MOVES_PER_ROUND: usize = 512;
+pub(crate) const MAX_MOVES_PER_ROUND: usize = 512;
 
 /// The score lost for a sample on another shard. A sample on the leading shard adds 1, so the score rises only if over
 /// three quarters of the samples agree.
@@ -30,7 +30,7 @@ const MAX_SCORE: u8 = 64;
 
 /// The per-client state used to choose the client's shard.
 #[derive(Default)]
-pub struct Placement {
+pub(crate) struct Placement {
     /// Whether the client never moves, because it chose its shard, is in-process, or is the target of CLIENT TRACKING
     /// REDIRECT.
     pub pinned: Cell<bool>,
@@ -46,13 +46,13 @@ pub struct Placement {
 
 /// A running majority vote on which shard owns a client's keys.
 #[derive(Clone, Copy, Default)]
-pub struct Affinity {
+pub(crate) struct Affinity {
     shard: u16,
     score: u8,
 }
 
 impl Affinity {
-    pub fn with_sample(self, shard: usize) -> Affinity {
+    pub(crate) fn with_sample(self, shard: usize) -> Affinity {
         if usize::from(self.shard) == shard {
             return Affinity { score: (self.score + 1).min(MAX_SCORE), ..self };
         }
@@ -62,21 +62,21 @@ impl Affinity {
         }
     }
 
-    pub fn home(self) -> Option<usize> {
+    pub(crate) fn home(self) -> Option<usize> {
         (self.score >= HOME_SCORE).then_some(self.shard.into())
     }
 }
 
 /// The load of an active shard.
 #[derive(Clone, Copy)]
-pub struct ShardLoad {
+pub(crate) struct ShardLoad {
     pub busy: f64,
     pub connections: usize,
 }
 
 /// A connection that could move.
 #[derive(Clone, Copy)]
-pub struct Candidate<Id> {
+pub(crate) struct Candidate<Id> {
     pub id: Id,
     pub load: f64,
     /// The shard that owns most of the connection's keys.
@@ -86,7 +86,7 @@ pub struct Candidate<Id> {
 }
 
 /// Returns the connections that shard `own` should move, each with its target shard.
-pub fn plan<Id: Copy>(own: usize, shards: &[ShardLoad], mut candidates: Vec<Candidate<Id>>) -> Vec<(Id, usize)> {
+pub(crate) fn plan<Id: Copy>(own: usize, shards: &[ShardLoad], mut candidates: Vec<Candidate<Id>>) -> Vec<(Id, usize)> {
     let mean_busy = shards.iter().map(|shard| shard.busy).sum::<f64>() / shards.len() as f64;
     let givers = shards.iter().filter(|shard| shard.busy > mean_busy).count();
     let crowd = (givers / (shards.len() - givers).max(1)).max(1) as f64;

@@ -6,14 +6,14 @@ use std::ops::{Deref, Range};
 use super::limits::KEEP_BUFFER_BYTES;
 
 #[derive(Default)]
-pub struct QueryBuffer {
+pub(crate) struct QueryBuffer {
     bytes: Vec<u8>,
     consumed: usize,
 }
 
 impl QueryBuffer {
     #[inline]
-    pub fn append(&mut self, data: &[u8]) {
+    pub(crate) fn append(&mut self, data: &[u8]) {
         if !data.is_empty() {
             self.bytes.drain(..std::mem::take(&mut self.consumed));
             self.bytes.extend_from_slice(data);
@@ -21,7 +21,7 @@ impl QueryBuffer {
     }
 
     /// Removes `range`, in time proportional to the number of bytes before it.
-    pub fn remove(&mut self, range: Range<usize>) {
+    pub(crate) fn remove(&mut self, range: Range<usize>) {
         self.bytes[self.consumed..].copy_within(..range.start, range.len());
         self.consumed += range.len();
         if self.is_empty() && self.capacity() > KEEP_BUFFER_BYTES {
@@ -30,11 +30,11 @@ impl QueryBuffer {
     }
 
     /// Drops the content and the allocation.
-    pub fn free(&mut self) {
+    pub(crate) fn free(&mut self) {
         *self = QueryBuffer::default();
     }
 
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 }

@@ -23,7 +23,7 @@ enum Slot {
 }
 
 #[derive(Default)]
-pub struct Replies {
+pub(crate) struct Replies {
     slots: VecDeque<Slot>,
     /// Sequence number of the first slot.
     head: u32,
@@ -40,40 +40,40 @@ pub struct Replies {
 
 impl Replies {
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
     /// Returns the size of the stash, in bytes.
     #[inline]
-    pub fn stashed_bytes(&self) -> usize {
+    pub(crate) fn stashed_bytes(&self) -> usize {
         self.stash.len()
     }
 
     /// Returns the sequence number of the next reply.
     #[inline]
-    pub fn next_sequence(&self) -> u32 {
+    pub(crate) fn next_sequence(&self) -> u32 {
         self.head.wrapping_add(self.slots.len() as u32)
     }
 
     /// Marks [`Replies::next_sequence`] as used by a reply that was written straight into the output.
-    pub fn skip_sequence(&mut self) {
+    pub(crate) fn skip_sequence(&mut self) {
         if self.slots.is_empty() {
             self.head = self.head.wrapping_add(1);
         }
     }
 
     /// Returns whether the reply with this sequence number is in the queue.
-    pub fn contains(&self, sequence: u32) -> bool {
+    pub(crate) fn contains(&self, sequence: u32) -> bool {
         (sequence.wrapping_sub(self.head) as usize) < self.slots.len()
     }
 
     /// Writes a push to be sent immediately after the queued reply `sequence`.
-    pub fn insert_after(&mut self, sequence: u32, write: impl FnOnce(&mut Out)) {
+    pub(crate) fn insert_after(&mut self, sequence: u32, write: impl FnOnce(&mut Out)) {
         debug_assert!(self.contains(sequence), "the reply has already been released; write to the output");
         let start = self.stash_end();
         write(&mut self.stash);
@@ -82,19 +82,19 @@ impl Replies {
     }
 
     /// Reserves the next slot for a reply from shard `on`, and returns its sequence number.
-    pub fn wait(&mut self, on: ExecutorId, muted: bool) -> u32 {
+    pub(crate) fn wait(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.awaits_key_command = true;
         self.wait_for_publish(on, muted)
     }
 
     /// Reserves the next slot for the reply to a PUBLISH, and returns its sequence number.
-    pub fn wait_for_publish(&mut self, on: ExecutorId, muted: bool) -> u32 {
+    pub(crate) fn wait_for_publish(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.slots.push_back(Slot::Waiting { on, muted, bytes: 0 });
         self.head.wrapping_add(self.slots.len() as u32 - 1)
     }
 
     /// Adds `weight` bytes to the request size of the most recently reserved slot.
-    pub fn add_request_bytes(&mut self, weight: usize) {
+    pub(crate) fn add_request_bytes(&mut self, weight: usize) {
         if let Some(Slot::Waiting { bytes, .. }) = self.slots.back_mut() {
             *bytes += weight;
             self.awaited_bytes += weight;
@@ -102,12 +102,12 @@ impl Replies {
     }
 
     /// Returns the total size of the commands whose replies are pending.
-    pub fn awaited_bytes(&self) -> usize {
+    pub(crate) fn awaited_bytes(&self) -> usize {
         self.awaited_bytes
     }
 
     /// Returns the shard that owes the reply at the head of the queue.
-    pub fn first_awaited(&self) -> Option<ExecutorId> {
+    pub(crate) fn first_awaited(&self) -> Option<ExecutorId> {
         match self.slots.front() {
             Some(Slot::Waiting { on, .. }) => Some(*on),
             Some(Slot::Ready { .. }) | None => None,
@@ -115,12 +115,12 @@ impl Replies {
     }
 
     /// Returns whether a reply to a key command may still be pending.
-    pub fn awaits_key_command(&self) -> bool {
+    pub(crate) fn awaits_key_command(&self) -> bool {
         self.awaits_key_command
     }
 
     /// Writes a reply to the stash, after the pending replies.
-    pub fn stash<R>(&mut self, write: impl FnOnce(&mut Out) -> R) -> R {
+    pub(crate) fn stash<R>(&mut self, write: impl FnOnce(&mut Out) -> R) -> R {
         debug_assert!(!self.slots.is_empty(), "the queue is empty; write to the output");
         let start = self.stash_end();
         let result = write(&mut self.stash);
@@ -129,7 +129,7 @@ impl Replies {
     }
 
     /// Drops the stashed replies that follow the first `slots` slots.
-    pub fn unstash(&mut self, slots: usize) {
+    pub(crate) fn unstash(&mut self, slots: usize) {
         while self.slots.len() > slots
             && let Some(Slot::Ready { start, .. }) = self.slots.back()
         {
@@ -140,7 +140,7 @@ impl Replies {
 
     /// Delivers the reply for `sequence`, which is `range` of `from`, and moves all replies that are now in order to
     /// `out`. Returns false if the reply is muted.
-    pub fn answer(&mut self, sequence: u32, from: &Out, range: Range<Mark>, out: &mut Out) -> bool {
+    pub(crate) fn answer(&mut self, sequence: u32, from: &Out, range: Range<Mark>, out: &mut Out) -> bool {
         let index = sequence.wrapping_sub(self.head) as usize;
         let Some(Slot::Waiting { muted, bytes, .. }) = self.slots.get(index) else {
             debug_assert!(false, "no slot is waiting for this reply");
@@ -220,7 +220,7 @@ impl Replies {
     }
 
     /// Frees the memory that an idle connection does not need.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.slots.is_empty() {
             *self = Replies { head: self.head, ..Replies::default() };
         }

@@ -13,7 +13,7 @@ use crate::runtime::SocketId;
 
 impl ClientTable {
     /// Writes the reply of a command that ran on the client's own shard. Returns false if the reply is an error.
-    pub fn reply(
+    pub(crate) fn reply(
         &mut self,
         stats: &mut ShardStats,
         client: &mut Client,
@@ -37,14 +37,14 @@ impl ClientTable {
         failure.is_none()
     }
 
-    pub fn reply_error(&mut self, stats: &mut ShardStats, client: &mut Client, error: &Error) {
+    pub(crate) fn reply_error(&mut self, stats: &mut ShardStats, client: &mut Client, error: &Error) {
         let error = error.clone();
         self.reply(stats, client, |_| Err(error));
     }
 
     /// Removes one pause reason. If none remains, the client resumes in the next tick.
     #[inline]
-    pub fn resume(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
+    pub(crate) fn resume(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
         if client.paused_by.has(reason) {
             client.paused_by.remove(reason);
             if reason.has(PauseReason::WORKING) && (client.output.held.is_some() || client.tracking.is_some()) {
@@ -57,13 +57,13 @@ impl ClientTable {
     }
 
     /// Removes one pause reason of a client in the table, unless it has disconnected.
-    pub fn resume_socket(&mut self, commands: &Commands, socket: SocketId, reason: PauseReason) {
+    pub(crate) fn resume_socket(&mut self, commands: &Commands, socket: SocketId, reason: PauseReason) {
         self.with_client(socket, |clients, client| clients.resume(commands, client, reason));
     }
 
     /// Finishes a command that replied from a task or a transaction: releases the pushes that were held for its reply,
     /// and ends CLIENT CACHING.
-    pub fn after_delayed_reply(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
+    pub(crate) fn after_delayed_reply(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
         if let Some(held) = client.output.held.take() {
             self.ensure_output_buffer(client);
             client.output.ready.append(&held);
@@ -76,7 +76,7 @@ impl ClientTable {
 
     /// Resumes a client that was waiting for a reply that has just arrived from another shard.
     #[inline]
-    pub fn on_remote_reply(&mut self, commands: &Commands, client: &mut Client) {
+    pub(crate) fn on_remote_reply(&mut self, commands: &Commands, client: &mut Client) {
         self.mark_for_flush(client);
         if client.output.replies.is_empty() {
             self.resume(commands, client, PauseReason::BARRIER);
@@ -90,13 +90,13 @@ impl ClientTable {
 
     /// Stops executing a client's commands and closes it once its replies are sent. Further input is read and dropped,
     /// because closing a socket with unread bytes would discard the last replies.
-    pub fn end(&mut self, client: &mut Client) {
+    pub(crate) fn end(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::ENDING);
         self.mark_for_flush(client);
     }
 
     /// Replies with an error, unless replies are muted, and ends the client.
-    pub fn end_with_error(&mut self, stats: &mut ShardStats, client: &mut Client, error: &Error) {
+    pub(crate) fn end_with_error(&mut self, stats: &mut ShardStats, client: &mut Client, error: &Error) {
         if client.session.reply_mode == ReplyMode::On {
             self.reply_error(stats, client, error);
         }
@@ -105,7 +105,7 @@ impl ClientTable {
 
     /// Starts the handover of a client that sent PSYNC or SYNC. Its earlier commands have all been answered, and this
     /// shard sends it no further replies.
-    pub fn hand_over(&mut self, client: &mut Client, args: &Args<'_>, capabilities: ReplicaCapabilities) {
+    pub(crate) fn hand_over(&mut self, client: &mut Client, args: &Args<'_>, capabilities: ReplicaCapabilities) {
         client.replica_handover = Some(Box::new((args.to_owned(), capabilities)));
         client.paused_by.add(PauseReason::LEAVING);
         self.mark_for_flush(client);

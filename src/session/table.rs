@@ -12,7 +12,7 @@ use crate::resp::Out;
 use crate::runtime::SocketId;
 
 #[derive(Default)]
-pub struct ClientTable {
+pub(crate) struct ClientTable {
     /// The connections, indexed by socket index.
     connections: Vec<Option<Box<Connection>>>,
     /// The clients to flush or check at the end of the tick.
@@ -30,7 +30,7 @@ pub struct ClientTable {
 
 impl ClientTable {
     #[inline]
-    pub fn insert(&mut self, connection: Box<Connection>) {
+    pub(crate) fn insert(&mut self, connection: Box<Connection>) {
         let index = connection.client.socket.index as usize;
         if self.connections.len() <= index {
             self.connections.resize_with(index + 1, || None);
@@ -39,24 +39,24 @@ impl ClientTable {
     }
 
     #[inline]
-    pub fn remove(&mut self, socket: SocketId) -> Option<Box<Connection>> {
+    pub(crate) fn remove(&mut self, socket: SocketId) -> Option<Box<Connection>> {
         self.connections.get_mut(socket.index as usize)?.take_if(|connection| connection.client.socket == socket)
     }
 
     #[inline]
-    pub fn get(&self, socket: SocketId) -> Option<&Client> {
+    pub(crate) fn get(&self, socket: SocketId) -> Option<&Client> {
         let connection = self.connections.get(socket.index as usize)?.as_deref()?;
         (connection.client.socket == socket).then_some(&connection.client)
     }
 
     #[inline]
-    pub fn get_mut(&mut self, socket: SocketId) -> Option<&mut Connection> {
+    pub(crate) fn get_mut(&mut self, socket: SocketId) -> Option<&mut Connection> {
         find(&mut self.connections, socket)
     }
 
     /// Runs `f` with mutable access to both a client and the table. Returns `None` if the client is gone.
     #[inline]
-    pub fn with_client<R>(
+    pub(crate) fn with_client<R>(
         &mut self,
         socket: SocketId,
         f: impl FnOnce(&mut ClientTable, &mut Client) -> R,
@@ -68,31 +68,31 @@ impl ClientTable {
     }
 
     /// Iterates over all connections except the session of a primary's stream.
-    pub fn iter(&self) -> impl Iterator<Item = &Connection> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
         let connections = self.connections.iter().flatten().map(|connection| &**connection);
         connections.filter(|connection| !connection.client.session.modes.from_primary)
     }
 
     /// Iterates over a sample of about one in `stride` clients.
-    pub fn sample(&self, stride: usize) -> impl Iterator<Item = &Connection> {
+    pub(crate) fn sample(&self, stride: usize) -> impl Iterator<Item = &Connection> {
         self.connections.iter().flatten().step_by(stride).map(|connection| &**connection)
     }
 
     /// Refreshes every session's user after an ACL change.
-    pub fn update_users(&mut self, users: &Users) {
+    pub(crate) fn update_users(&mut self, users: &Users) {
         for connection in self.connections.iter_mut().flatten() {
             connection.client.session.update_user(users);
         }
     }
 
     /// Iterates over the next of [`SWEEP_PARTS`] parts of the table.
-    pub fn sweep(&mut self) -> impl Iterator<Item = &mut Connection> {
+    pub(crate) fn sweep(&mut self) -> impl Iterator<Item = &mut Connection> {
         let limit = self.connections.len().div_ceil(SWEEP_PARTS);
         next_part(&mut self.connections, &mut self.sweep_from, limit)
     }
 
     /// Iterates over up to `limit` clients, continuing after those of the previous call.
-    pub fn next_to_weigh(&mut self, limit: usize) -> impl Iterator<Item = &mut Connection> {
+    pub(crate) fn next_to_weigh(&mut self, limit: usize) -> impl Iterator<Item = &mut Connection> {
         next_part(&mut self.connections, &mut self.weigh_from, limit)
     }
 
@@ -100,7 +100,7 @@ impl ClientTable {
 
     /// Schedules the client to be flushed or checked at the end of the tick.
     #[inline]
-    pub fn mark_for_flush(&mut self, client: &mut Client) {
+    pub(crate) fn mark_for_flush(&mut self, client: &mut Client) {
         if !client.output.queued {
             client.output.queued = true;
             self.to_flush.push(client.socket);
@@ -108,7 +108,7 @@ impl ClientTable {
     }
 
     /// Schedules a flush for a client that is currently in the table.
-    pub fn mark_socket_for_flush(&mut self, socket: SocketId) {
+    pub(crate) fn mark_socket_for_flush(&mut self, socket: SocketId) {
         if let Some(connection) = self.get_mut(socket)
             && !std::mem::replace(&mut connection.client.output.queued, true)
         {
@@ -117,18 +117,18 @@ impl ClientTable {
     }
 
     /// Adds clients that [`Client::push`] has already marked as queued to the flush list.
-    pub fn flush_later(&mut self, sockets: impl IntoIterator<Item = SocketId>) {
+    pub(crate) fn flush_later(&mut self, sockets: impl IntoIterator<Item = SocketId>) {
         self.to_flush.extend(sockets);
     }
 
     /// Takes the flush list. Pass it back to [`ClientTable::end_flush`] so that its allocation is reused.
     #[inline]
-    pub fn begin_flush(&mut self) -> Vec<SocketId> {
+    pub(crate) fn begin_flush(&mut self) -> Vec<SocketId> {
         std::mem::take(&mut self.to_flush)
     }
 
     #[inline]
-    pub fn end_flush(&mut self, mut list: Vec<SocketId>) {
+    pub(crate) fn end_flush(&mut self, mut list: Vec<SocketId>) {
         list.clear();
         // Clients scheduled during the flush are handled in the next tick.
         list.append(&mut self.to_flush);
@@ -136,29 +136,29 @@ impl ClientTable {
     }
 
     /// Schedules the client to resume processing input in the next tick.
-    pub fn schedule(&mut self, socket: SocketId) {
+    pub(crate) fn schedule(&mut self, socket: SocketId) {
         self.runnable.push(socket);
     }
 
-    pub fn has_runnable(&self) -> bool {
+    pub(crate) fn has_runnable(&self) -> bool {
         !self.runnable.is_empty()
     }
 
-    pub fn take_runnable(&mut self) -> Vec<SocketId> {
+    pub(crate) fn take_runnable(&mut self) -> Vec<SocketId> {
         std::mem::take(&mut self.runnable)
     }
 
     /// Pauses the client until the outbox to another shard has space.
-    pub fn throttle(&mut self, client: &mut Client) {
+    pub(crate) fn throttle(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::OUTBOX);
         self.throttled.push(client.socket);
     }
 
-    pub fn has_throttled(&self) -> bool {
+    pub(crate) fn has_throttled(&self) -> bool {
         !self.throttled.is_empty()
     }
 
-    pub fn take_throttled(&mut self) -> Vec<SocketId> {
+    pub(crate) fn take_throttled(&mut self) -> Vec<SocketId> {
         std::mem::take(&mut self.throttled)
     }
 
@@ -166,13 +166,13 @@ impl ClientTable {
 
     /// Gives the client a recycled output buffer if it has none.
     #[inline]
-    pub fn ensure_output_buffer(&mut self, client: &mut Client) {
+    pub(crate) fn ensure_output_buffer(&mut self, client: &mut Client) {
         assign_spare_buffer(&mut self.spare_outputs, client);
     }
 
     /// Looks up a client for writing, and gives it a recycled output buffer if it has none.
     #[inline]
-    pub fn with_output(&mut self, socket: SocketId) -> Option<&mut Client> {
+    pub(crate) fn with_output(&mut self, socket: SocketId) -> Option<&mut Client> {
         let client = &mut find(&mut self.connections, socket)?.client;
         assign_spare_buffer(&mut self.spare_outputs, client);
         Some(client)
@@ -180,7 +180,7 @@ impl ClientTable {
 
     /// Calls `write` to append to the client's output, after any replies that are pending on other shards.
     #[inline(always)]
-    pub fn write(&mut self, client: &mut Client, write: impl FnOnce(&mut Out)) {
+    pub(crate) fn write(&mut self, client: &mut Client, write: impl FnOnce(&mut Out)) {
         if client.output.replies.is_empty() {
             self.ensure_output_buffer(client);
             write(&mut client.output.ready);
@@ -191,13 +191,13 @@ impl ClientTable {
     }
 
     /// Returns an empty buffer, recycled if possible.
-    pub fn take_buffer(&mut self) -> Out {
+    pub(crate) fn take_buffer(&mut self) -> Out {
         self.spare_outputs.pop().unwrap_or_default()
     }
 
     /// Keeps a buffer for reuse. A buffer that grew because of eviction is dropped instead, because it would then count
     /// against `maxmemory`.
-    pub fn recycle(&mut self, mut buffer: Out) {
+    pub(crate) fn recycle(&mut self, mut buffer: Out) {
         let is_wanted = self.spare_outputs.len() < SPARE_BUFFERS && buffer.uncounted.is_empty();
         if is_wanted && buffer.buf.capacity() <= KEEP_BUFFER_BYTES {
             buffer.clear();
@@ -206,7 +206,7 @@ impl ClientTable {
     }
 
     /// Frees half of the spare buffers.
-    pub fn trim_spare_buffers(&mut self) {
+    pub(crate) fn trim_spare_buffers(&mut self) {
         self.spare_outputs.truncate(self.spare_outputs.len() / 2);
     }
 }

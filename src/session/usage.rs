@@ -14,26 +14,26 @@ const HEAVY_SCORE: u8 = 8;
 const MAX_SCORE: u8 = 12;
 
 #[derive(Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     burst_ns: u64,
     score: u8,
 }
 
 impl Usage {
     #[inline]
-    pub fn begin_burst(&mut self) {
+    pub(crate) fn begin_burst(&mut self) {
         let was_long = std::mem::take(&mut self.burst_ns) >= LONG_BURST_NS;
         self.score =
             if was_long { (self.score + LONG_BURST_SCORE).min(MAX_SCORE) } else { self.score.saturating_sub(1) };
     }
 
     #[inline]
-    pub fn add(&mut self, nanoseconds: u64) {
+    pub(crate) fn add(&mut self, nanoseconds: u64) {
         self.burst_ns = self.burst_ns.saturating_add(nanoseconds);
     }
 
     #[inline]
-    pub fn is_heavy(&self) -> bool {
+    pub(crate) fn is_heavy(&self) -> bool {
         (self.score >= HEAVY_SCORE) | (self.burst_ns >= VERY_LONG_BURST_NS)
     }
 }

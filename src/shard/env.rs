@@ -15,7 +15,7 @@ use crate::runtime::{Core, ExecutorId};
 use crate::slots::SlotMap;
 
 /// A shard's view of the node. [`Shard`] updates it between commands and lends it to its parts, which only read it.
-pub struct Env {
+pub(crate) struct Env {
     pub id: ExecutorId,
     pub shared: Arc<Shared>,
     pub config: Arc<Config>,
@@ -31,7 +31,7 @@ pub struct Env {
 
 impl Env {
     /// Returns the environment of a primary that is not yet installed on an executor.
-    pub fn new(
+    pub(crate) fn new(
         id: ExecutorId,
         slots: SlotMap,
         shared: Arc<Shared>,
@@ -44,24 +44,24 @@ impl Env {
 
     /// Returns the environment of a node with one shard and the default configuration.
     #[cfg(test)]
-    pub fn for_tests() -> Env {
+    pub(crate) fn for_tests() -> Env {
         let shared = Shared::new(1, String::new(), std::sync::mpsc::channel().0);
         Env::new(0, SlotMap::even(1), Arc::new(shared), Arc::default(), Arc::new(Commands::new()))
     }
 
     /// Returns the number of shards in the node, active or not.
     #[inline]
-    pub fn shards(&self) -> usize {
+    pub(crate) fn shards(&self) -> usize {
         self.slots.shard_count()
     }
 
     /// Describes a command for a permission check.
-    pub fn acl_request<'a>(&'a self, id: CommandId, args: &Args<'a>, database: usize) -> acl::Request<'a> {
+    pub(crate) fn acl_request<'a>(&'a self, id: CommandId, args: &Args<'a>, database: usize) -> acl::Request<'a> {
         acl::Request { commands: &self.commands, id, args: *args, database }
     }
 
     /// Returns this shard's executor and task spawner, or `None` if the executor is stopping.
-    pub fn executor(&self) -> Option<(Rc<Core<Shard>>, Tasks)> {
+    pub(crate) fn executor(&self) -> Option<(Rc<Core<Shard>>, Tasks)> {
         self.core.upgrade().map(|core| (core.clone(), core.tasks.clone()))
     }
 }

@@ -22,14 +22,14 @@
 //! involves another shard goes through [`mesh`].
 
 mod clients;
-pub mod cluster;
+pub(crate) mod cluster;
 mod data;
 mod env;
 pub mod limits;
-pub mod mesh;
-pub mod pipeline;
-pub mod push;
-pub mod rebalance;
+pub(crate) mod mesh;
+pub(crate) mod pipeline;
+pub(crate) mod push;
+pub(crate) mod rebalance;
 mod replication;
 mod scripts;
 mod server;
@@ -44,16 +44,18 @@ use std::sync::Arc;
 
 use tracing::{error, warn};
 
-pub use clients::in_process::{InProcess, OpenNode};
-pub use clients::listeners;
-pub use clients::pauses::{Hold, Pause};
-pub use cluster::migration;
-pub use data::{loading, snapshot};
-pub use env::Env;
-pub use mesh::message::{Arrival, Handover, Message, Notice, post_notice, post_notice_to_others, send_to_control};
-pub use pipeline::call::Route;
-pub use replication::{barrier, control, orders, replay, role};
-pub use shared::Shared;
+pub(crate) use clients::in_process::{InProcess, OpenNode};
+pub(crate) use clients::listeners;
+pub(crate) use clients::pauses::{Hold, Pause};
+pub(crate) use cluster::migration;
+pub(crate) use data::loading;
+pub(crate) use env::Env;
+pub(crate) use mesh::message::{
+    Arrival, Handover, Message, Notice, post_notice, post_notice_to_others, send_to_control,
+};
+pub(crate) use pipeline::call::Route;
+pub(crate) use replication::{barrier, control, orders, replay, role};
+pub(crate) use shared::Shared;
 
 use self::clients::{accepting, in_process, output};
 use self::mesh::backpressure;
@@ -68,9 +70,9 @@ use crate::session::table::ClientTable;
 use crate::slots::SlotMap;
 use crate::types::lazy_free;
 
-pub type ShardIo = Io<Message>;
+pub(crate) type ShardIo = Io<Message>;
 
-pub struct Shard {
+pub(crate) struct Shard {
     pub env: Env,
     gates: pipeline::admission::Gates,
     stop: bool,
@@ -111,7 +113,7 @@ pub struct Shard {
 }
 
 /// Starts a shard's background tasks once it is installed on its executor.
-pub fn start(core: &Rc<Core<Shard>>) {
+pub(crate) fn start(core: &Rc<Core<Shard>>) {
     attach_executor(core);
     data::background::start(core);
     if core.with(|shard, _| shard.env.id) == 0 {
@@ -266,7 +268,7 @@ impl Service for Shard {
 impl Shard {
     /// Creates a shard. It starts serving after [`Shard::set_initial_role`], or once it has
     /// [joined](rebalance::add_shards::join) a running node.
-    pub fn new(
+    pub(crate) fn new(
         id: ExecutorId,
         slots: SlotMap,
         shared: Arc<Shared>,
@@ -305,7 +307,7 @@ impl Shard {
     }
 
     /// Sets the role at start-up. `restores` means that data must be loaded from disk before clients are served.
-    pub fn set_initial_role(&mut self, restores: bool) {
+    pub(crate) fn set_initial_role(&mut self, restores: bool) {
         if restores {
             self.set_role(role::Role::Restoring);
             self.set_loading(role::Loading::Blocking);
@@ -328,7 +330,7 @@ impl Shard {
     }
 
     /// Applies a changed configuration.
-    pub fn set_config(&mut self, config: Arc<Config>) {
+    pub(crate) fn set_config(&mut self, config: Arc<Config>) {
         self.dispatch.configure(&config);
         self.data.configure(&config);
         self.scripts.configure(&config);
@@ -375,7 +377,7 @@ impl Shard {
     }
 
     /// Stops the executor after this tick.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.stop = true;
     }
 }

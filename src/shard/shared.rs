@@ -21,7 +21,7 @@ use crate::slots::SlotMap;
 use crate::tracking::{Inbox, Routes};
 
 /// State readable by all executors: the node's identity and a few rarely written counters.
-pub struct Shared {
+pub(crate) struct Shared {
     /// Per-shard state, created on first use. Each executor tracks the shard count itself.
     per_shard: Box<[OnceLock<Box<PerShard>>]>,
     /// Number of active shards. The first `active` shards get connections, and the others sleep.
@@ -34,7 +34,6 @@ pub struct Shared {
     pub run_id: String,
     pub replication_id: String,
     pub started: Instant,
-    pub started_ms: u64,
     /// Total number of clients. It cannot be summed from the shards while clients move.
     all_clients: AtomicUsize,
     pub(super) transit: Transit,
@@ -98,8 +97,7 @@ pub(super) struct PerShard {
 }
 
 impl Shared {
-    pub fn new(shards: usize, replication_id: String, starter: mpsc::Sender<Request>) -> Shared {
-        let started_ms = clock::unix_ms();
+    pub(crate) fn new(shards: usize, replication_id: String, starter: mpsc::Sender<Request>) -> Shared {
         Shared {
             per_shard: (0..MAX_SHARDS).map(|_| OnceLock::new()).collect(),
             active: AtomicUsize::new(shards),
@@ -109,7 +107,6 @@ impl Shared {
             run_id: random_hex(),
             replication_id,
             started: Instant::now(),
-            started_ms,
             all_clients: AtomicUsize::new(0),
             transit: Transit::default(),
             next_client_id: AtomicU64::new(1),
@@ -122,7 +119,7 @@ impl Shared {
             stopping: AtomicBool::new(false),
             moves_slots: AtomicBool::new(false),
             startup_memory: AtomicUsize::new(0),
-            last_save_s: AtomicU64::new(started_ms / 1000),
+            last_save_s: AtomicU64::new(clock::unix_ms() / 1000),
             saved_changes: AtomicU64::new(0),
             on_disk: AtomicU64::new(0),
             disk_trouble: AtomicU8::new(0),
@@ -141,16 +138,16 @@ impl Shared {
     }
 
     /// Returns the number of changes to the data since start-up. May be slightly stale.
-    pub fn changes(&self) -> u64 {
+    pub(crate) fn changes(&self) -> u64 {
         self.per_shard.iter().filter_map(OnceLock::get).map(|shard| shard.changes.load(Ordering::Relaxed)).sum()
     }
 
-    pub fn active_shards(&self) -> usize {
+    pub(crate) fn active_shards(&self) -> usize {
         self.active.load(Ordering::Relaxed)
     }
 
     /// Starts the node on the fewest shards allowed, or on the most if it has data to load from files or a primary.
-    pub fn choose_initial_shards(&mut self, config: &Config, restores: bool) {
+    pub(crate) fn choose_initial_shards(&mut self, config: &Config, restores: bool) {
         let shards = self.initial_slots.shard_count();
         let (least, most) = config.active_shards(shards).into_inner();
         let active = if restores || config.replicaof.is_some() { most } else { least };
@@ -158,27 +155,27 @@ impl Shared {
     }
 
     /// Returns the source code of each function library.
-    pub fn library_codes(&self) -> Vec<Bytes> {
+    pub(crate) fn library_codes(&self) -> Vec<Bytes> {
         self.scripts.libraries().codes().map(Bytes::copy_from_slice).collect()
     }
 
-    pub fn add_client(&self, shard: usize) {
+    pub(crate) fn add_client(&self, shard: usize) {
         self.of(shard).clients.fetch_add(1, Ordering::Relaxed);
         self.all_clients.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn move_client(&self, from: usize, to: usize) {
+    pub(crate) fn move_client(&self, from: usize, to: usize) {
         self.of(to).clients.fetch_add(1, Ordering::Relaxed);
         self.of(from).clients.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub fn remove_client(&self, shard: usize) {
+    pub(crate) fn remove_client(&self, shard: usize) {
         self.of(shard).clients.fetch_sub(1, Ordering::Relaxed);
         self.all_clients.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Returns the count that `maxclients` limits: clients and, as in Redis, replicas.
-    pub fn client_count(&self) -> usize {
+    pub(crate) fn client_count(&self) -> usize {
         self.all_clients.load(Ordering::Relaxed) + self.replicas.load(Ordering::Relaxed)
     }
 }

@@ -13,7 +13,7 @@ use crate::runtime::Core;
 
 const FEEDS_PER_TIMEOUT: u32 = 4;
 
-pub async fn feed(core: Rc<Core<Shard>>) {
+pub(super) async fn feed(core: Rc<Core<Shard>>) {
     let supervisor = Supervisor::detect(core.with(|shard, _| shard.env.config.supervised));
     let Some(timeout) = supervisor.watchdog() else { return };
     while ask_control(&core, ControlRequest::Status).await.is_some() {

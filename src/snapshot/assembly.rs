@@ -24,7 +24,7 @@ use crate::resp::{ATTACH_MIN_BYTES, Out};
 
 /// How a snapshot reaches its consumers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     /// Streamed to replicas as it is produced, with this EOF mark.
     Direct { mark: String },
     /// Sent to replicas through a temporary file.
@@ -35,7 +35,7 @@ pub enum Delivery {
 
 /// A snapshot's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// Requested, but not cut yet.
     Starting,
     /// Cut, and the shards are sending chunks.
@@ -65,7 +65,7 @@ enum Framing {
 
 /// A registered consumer of one snapshot, which takes it piece by piece.
 #[derive(Clone, Copy, Debug)]
-pub struct Sink(usize);
+pub(crate) struct Sink(usize);
 
 /// The numbers of bytes handed to a sink and confirmed by it.
 #[derive(Default)]
@@ -74,7 +74,7 @@ struct Progress {
     confirmed: u64,
 }
 
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub id: u64,
     pub format: SnapshotFormat,
     pub delivery: Delivery,
@@ -99,7 +99,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub fn new(id: u64, format: SnapshotFormat, delivery: Delivery) -> Snapshot {
+    pub(crate) fn new(id: u64, format: SnapshotFormat, delivery: Delivery) -> Snapshot {
         Snapshot {
             id,
             format,
@@ -120,7 +120,7 @@ impl Snapshot {
     }
 
     /// Writes the snapshot's header after the cut. `position` is the cut's position in the stream, if it has one.
-    pub fn begin(&mut self, header: &SnapshotHeader, position: Option<StreamPosition<'_>>) {
+    pub(crate) fn begin(&mut self, header: &SnapshotHeader, position: Option<StreamPosition<'_>>) {
         debug_assert_eq!(self.stage, Stage::Starting);
         self.stage = Stage::Running;
         self.shards_left = header.shards;
@@ -149,16 +149,16 @@ impl Snapshot {
 
     /// Keeps a chunk until the cut's offset is known. Flow control limits how many chunks the shards can send
     /// meanwhile.
-    pub fn defer_chunk(&mut self, chunk: Chunk) {
+    pub(crate) fn defer_chunk(&mut self, chunk: Chunk) {
         self.early.push(chunk);
     }
 
-    pub fn take_early(&mut self) -> Vec<Chunk> {
+    pub(crate) fn take_early(&mut self) -> Vec<Chunk> {
         std::mem::take(&mut self.early)
     }
 
     /// Adds a chunk. Returns true if it completes the snapshot.
-    pub fn chunk(&mut self, chunk: Chunk) -> bool {
+    pub(crate) fn chunk(&mut self, chunk: Chunk) -> bool {
         // Flow control limits the number of waiting chunks.
         self.waiting.push_back(chunk);
         while let Some(next) = self.waiting.iter().position(|chunk| self.open.is_none_or(|shard| chunk.shard == shard))
@@ -211,17 +211,17 @@ impl Snapshot {
     }
 
     /// Returns the length so far, which is the total once the snapshot is complete.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.end
     }
 
     /// Whether the snapshot is complete and ends at `to`.
-    pub fn ends_at(&self, to: u64) -> bool {
+    pub(crate) fn ends_at(&self, to: u64) -> bool {
         self.stage == Stage::Complete && to == self.end
     }
 
     /// Appends up to `max` bytes, starting at `from`, to `out` and returns the count.
-    pub fn read(&self, from: u64, max: usize, out: &mut Out) -> usize {
+    pub(crate) fn read(&self, from: u64, max: usize, out: &mut Out) -> usize {
         debug_assert!((self.begin..=self.end).contains(&from));
         let mut taken = 0;
         let first = self.pieces.partition_point(|piece| piece.end <= from);
@@ -242,14 +242,14 @@ impl Snapshot {
     }
 
     /// Adds a consumer. Call it only before anything is released.
-    pub fn add_sink(&mut self) -> Sink {
+    pub(crate) fn add_sink(&mut self) -> Sink {
         debug_assert_eq!(self.begin, 0);
         self.sinks.push(Progress::default());
         Sink(self.sinks.len() - 1)
     }
 
     /// Returns the next piece for a sink, if it has arrived.
-    pub fn next_for(&mut self, sink: Sink) -> Option<Bytes> {
+    pub(crate) fn next_for(&mut self, sink: Sink) -> Option<Bytes> {
         let progress = &mut self.sinks[sink.0];
         let piece = self.pieces.get(self.pieces.partition_point(|piece| piece.end <= progress.given))?;
         progress.given = piece.end;
@@ -257,17 +257,17 @@ impl Snapshot {
     }
 
     /// Records that a sink has stored `bytes` more bytes.
-    pub fn confirm(&mut self, sink: Sink, bytes: usize) {
+    pub(crate) fn confirm(&mut self, sink: Sink, bytes: usize) {
         self.sinks[sink.0].confirmed += bytes as u64;
     }
 
-    pub fn confirmed(&self, sink: Sink) -> u64 {
+    pub(crate) fn confirmed(&self, sink: Sink) -> u64 {
         self.sinks[sink.0].confirmed
     }
 
     /// Drops the pieces before `to` that all sinks have confirmed. Calls `grant` with each piece's shard and the bytes
     /// that it may send in return.
-    pub fn release(&mut self, to: u64, mut grant: impl FnMut(usize, usize)) {
+    pub(crate) fn release(&mut self, to: u64, mut grant: impl FnMut(usize, usize)) {
         let to = self.sinks.iter().fold(to, |to, progress| to.min(progress.confirmed));
         while self.pieces.front().is_some_and(|piece| piece.end <= to)
             && let Some(piece) = self.pieces.pop_front()
@@ -280,7 +280,7 @@ impl Snapshot {
     }
 
     /// Drops everything.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.pieces.clear();
         self.early.clear();
         self.waiting.clear();
@@ -308,7 +308,7 @@ fn rdb_head(
 }
 
 /// Returns an RDB file without keys for the given stream position.
-pub fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> Vec<u8> {
+pub(crate) fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> Vec<u8> {
     let position = StreamPosition { db: 0, replication_id, offset };
     let (writer, mut bytes) = rdb_head(header, Some(position), false, true);
     bytes.extend(writer.finish());
@@ -316,7 +316,7 @@ pub fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> 
 }
 
 /// Returns an RDB file without keys or a stream position, to be saved after FLUSHALL.
-pub fn flushed_rdb(header: &SnapshotHeader, has_checksum: bool) -> Vec<u8> {
+pub(crate) fn flushed_rdb(header: &SnapshotHeader, has_checksum: bool) -> Vec<u8> {
     let (writer, mut bytes) = rdb_head(header, None, false, has_checksum);
     bytes.extend(writer.finish());
     bytes
@@ -332,7 +332,7 @@ mod tests {
         let sinks = [snapshot.add_sink(), snapshot.add_sink()];
         snapshot.begin(&SnapshotHeader { shards: 1, ..SnapshotHeader::default() }, None);
         let data = Bytes::from_static(b"\x00\x01k\x01v");
-        assert!(snapshot.chunk(Chunk { id: 1, shard: 0, db: 0, records: 1, open: false, data, last: true }));
+        assert!(snapshot.chunk(Chunk { id: 1, shard: 0, db: 0, open: false, data, last: true }));
         let mut read = Out::default();
         snapshot.read(0, usize::MAX, &mut read);
         for (sink, credit) in sinks.into_iter().zip([0, 5]) {

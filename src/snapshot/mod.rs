@@ -6,13 +6,13 @@
 //!
 //! Knows nothing about the readers or the transport.
 
-pub mod assembly;
+pub(crate) mod assembly;
 
 use bytes::Bytes;
 
 /// The encoding of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotFormat {
+pub(crate) enum SnapshotFormat {
     /// Records of an RDB file.
     Rdb,
     /// Compressed frames, which shards encode and decode themselves.
@@ -21,7 +21,7 @@ pub enum SnapshotFormat {
 
 /// Metadata about the node at the moment of the cut.
 #[derive(Clone, Debug, Default)]
-pub struct SnapshotHeader {
+pub(crate) struct SnapshotHeader {
     pub unix_s: u64,
     pub used_memory: usize,
     pub databases: u32,
@@ -33,13 +33,12 @@ pub struct SnapshotHeader {
 }
 
 /// A part of a snapshot from one shard.
-pub struct Chunk {
+pub(crate) struct Chunk {
     /// The snapshot's ID.
     pub id: u64,
     pub shard: usize,
     /// The database of all its records. A frame also records this itself.
     pub db: u32,
-    pub records: u64,
     /// The last record continues in this shard's next chunk, and no other shard's chunk may come between them.
     pub open: bool,
     pub data: Bytes,

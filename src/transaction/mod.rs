@@ -6,8 +6,8 @@
 //!
 //! Sans-I/O: knows nothing about sessions or messages. `shard/transactions/` drives it.
 
-pub mod checkout;
-pub mod coordinator;
-pub mod locks;
-pub mod waiters;
-pub mod watch;
+pub(crate) mod checkout;
+pub(crate) mod coordinator;
+pub(crate) mod locks;
+pub(crate) mod waiters;
+pub(crate) mod watch;

@@ -25,26 +25,26 @@ pub struct Watched {
 
 /// The keys that one client watches, each once.
 #[derive(Default)]
-pub struct WatchList {
+pub(crate) struct WatchList {
     keys: HashTable<Watched>,
 }
 
 impl WatchList {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
     /// Returns whether the key is already watched in its database.
-    pub fn contains(&self, watched: &Watched) -> bool {
+    pub(crate) fn contains(&self, watched: &Watched) -> bool {
         self.keys.find(hash_of(watched), |known| known.is_same_key(watched)).is_some()
     }
 
     /// Adds a key unless it is already watched.
-    pub fn insert(&mut self, watched: Watched) {
+    pub(crate) fn insert(&mut self, watched: Watched) {
         let entry = self.keys.entry(hash_of(&watched), |known| known.is_same_key(&watched), hash_of);
         if let Entry::Vacant(place) = entry {
             place.insert(watched);
@@ -52,7 +52,7 @@ impl WatchList {
     }
 
     /// Removes and returns all keys.
-    pub fn take(&mut self) -> Vec<Watched> {
+    pub(crate) fn take(&mut self) -> Vec<Watched> {
         std::mem::take(&mut self.keys).into_iter().collect()
     }
 }
@@ -74,14 +74,14 @@ struct Version {
 }
 
 /// The versions of keys that are moving to another shard.
-pub struct MovedVersions {
+pub(crate) struct MovedVersions {
     keys: Vec<((usize, u16, u64), Version)>,
     last: u64,
 }
 
 /// The watched keys of one shard. Its size is bounded by the clients' watch lists.
 #[derive(Default)]
-pub struct WatchTable {
+pub(crate) struct WatchTable {
     keys: HashMap<(usize, u16, u64), Version>,
     last: u64,
 }
@@ -91,16 +91,16 @@ fn name(db: usize, hash: KeyHash) -> (usize, u16, u64) {
 }
 
 impl WatchTable {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 
     /// Adds a watcher to the key and returns its current version.
-    pub fn watch(&mut self, db: usize, hash: KeyHash) -> u64 {
+    pub(crate) fn watch(&mut self, db: usize, hash: KeyHash) -> u64 {
         self.last += 1;
         let version = self.keys.entry(name(db, hash)).or_insert(Version { version: self.last, watchers: 0 });
         version.watchers += 1;
@@ -108,7 +108,7 @@ impl WatchTable {
     }
 
     /// Removes one watcher from the key.
-    pub fn unwatch(&mut self, db: usize, hash: KeyHash) {
+    pub(crate) fn unwatch(&mut self, db: usize, hash: KeyHash) {
         if let Some(version) = self.keys.get_mut(&name(db, hash)) {
             version.watchers -= 1;
             if version.watchers == 0 {
@@ -117,30 +117,30 @@ impl WatchTable {
         }
     }
 
-    pub fn modified(&mut self, db: usize, hash: KeyHash) {
+    pub(crate) fn modified(&mut self, db: usize, hash: KeyHash) {
         self.last += 1;
         if let Some(version) = self.keys.get_mut(&name(db, hash)) {
             version.version = self.last;
         }
     }
 
-    pub fn is_unchanged(&self, watched: &Watched) -> bool {
+    pub(crate) fn is_unchanged(&self, watched: &Watched) -> bool {
         self.keys.get(&name(watched.db, watched.hash)).is_some_and(|version| version.version == watched.version)
     }
 
     /// Removes and returns the versions of the keys in these slots.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedVersions {
+    pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> MovedVersions {
         MovedVersions { keys: self.keys.extract_if(|(_, slot, _), _| slots.contains(slot)).collect(), last: self.last }
     }
 
     /// Adds versions from another shard. Future versions are higher than any that either shard has issued.
-    pub fn insert_moved(&mut self, versions: MovedVersions) {
+    pub(crate) fn insert_moved(&mut self, versions: MovedVersions) {
         self.last = self.last.max(versions.last);
         self.keys.extend(versions.keys);
     }
 
     /// Returns the watched keys of a database, for commands that change the whole database.
-    pub fn in_database(&self, db: usize) -> Vec<KeyHash> {
+    pub(crate) fn in_database(&self, db: usize) -> Vec<KeyHash> {
         let keys = self.keys.keys().filter(|(of, _, _)| *of == db);
         keys.map(|(_, slot, hash)| KeyHash { slot: *slot, hash: *hash }).collect()
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 /// The bit value to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bit {
+pub(crate) enum Bit {
     Zero,
     One,
 }
@@ -44,7 +44,7 @@ fn split_range(bytes: &[u8], range: Range<u64>) -> SplitRange<'_> {
 }
 
 /// Counts the set bits in `range`, which must lie within `bytes`.
-pub fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
+pub(crate) fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
     if range.is_empty() {
         return 0;
     }
@@ -70,7 +70,7 @@ fn popcount(bytes: &[u8]) -> u64 {
 
 /// Returns the offset, from the start of `bytes`, of the first `wanted` bit in `range`. The range must lie within
 /// `bytes`.
-pub fn find(bytes: &[u8], wanted: Bit, range: Range<u64>) -> Option<u64> {
+pub(crate) fn find(bytes: &[u8], wanted: Bit, range: Range<u64>) -> Option<u64> {
     if range.is_empty() {
         return None;
     }

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 const ESCAPE: char = char::REPLACEMENT_CHARACTER;
 
 /// Returns the text from which [`decode`] restores `bytes`.
-pub fn encode(bytes: &[u8]) -> String {
+pub(crate) fn encode(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         // A literal escape character is doubled.
@@ -24,7 +24,7 @@ pub fn encode(bytes: &[u8]) -> String {
 }
 
 /// Returns the bytes that [`encode`] turned into `text`.
-pub fn decode(mut text: &str) -> Vec<u8> {
+pub(crate) fn decode(mut text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     while let Some((before, after)) = text.split_once(ESCAPE) {
         bytes.extend_from_slice(before.as_bytes());
@@ -44,7 +44,7 @@ pub fn decode(mut text: &str) -> Vec<u8> {
 }
 
 /// Decodes a path or a file name.
-pub fn decode_os(text: &str) -> OsString {
+pub(crate) fn decode_os(text: &str) -> OsString {
     OsString::from_vec(decode(text))
 }
 

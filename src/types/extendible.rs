@@ -8,25 +8,25 @@
 //! operations on every write. With the keyspace's directory, cloning a `Dict` would copy every segment.
 
 /// Number of fingerprints compared at a time.
-pub const STEP: usize = 16;
+pub(crate) const STEP: usize = 16;
 /// Length at which a segment splits instead of growing, so that a lookup takes at most seven comparisons.
-pub const MAX_SEGMENT_LEN: usize = 7 * STEP;
+pub(crate) const MAX_SEGMENT_LEN: usize = 7 * STEP;
 /// Two sibling segments merge if their combined length is at most this. Half the maximum leaves the result far from its
 /// next split.
-pub const MAX_MERGED_LEN: usize = MAX_SEGMENT_LEN / 2;
+pub(crate) const MAX_MERGED_LEN: usize = MAX_SEGMENT_LEN / 2;
 /// The smallest capacity of a segment that is not empty.
 const MIN_CAPACITY: usize = 4;
 
 /// Returns the slot for `position` in a directory that indexes the `bits` bits after the first `used`.
 #[inline]
-pub fn directory_index(position: u64, used: u8, bits: u8) -> usize {
+pub(crate) fn directory_index(position: u64, used: u8, bits: u8) -> usize {
     // Two shifts, since `bits` can be 0 and a shift by 64 is not defined.
     ((position << used) >> 1 >> (63 - bits)) as usize
 }
 
 /// Returns the segment capacity for `len` elements. The allocator has exact size classes for multiples of [`STEP`].
 #[inline]
-pub fn capacity_for(len: usize) -> usize {
+pub(crate) fn capacity_for(len: usize) -> usize {
     match len {
         0 => 0,
         _ if len <= MIN_CAPACITY => MIN_CAPACITY,
@@ -40,7 +40,7 @@ pub fn capacity_for(len: usize) -> usize {
 /// Returns whether a segment should release memory. It waits until one and a half steps are free, so that it need not
 /// grow again soon.
 #[inline]
-pub fn should_shrink(len: usize, capacity: usize) -> bool {
+pub(crate) fn should_shrink(len: usize, capacity: usize) -> bool {
     len == 0
         || len + STEP / 2 <= capacity_for(capacity.saturating_sub(STEP))
         || (len <= MIN_CAPACITY && capacity > 2 * MIN_CAPACITY)
@@ -49,7 +49,7 @@ pub fn should_shrink(len: usize, capacity: usize) -> bool {
 /// Returns a bitmask of the fingerprints that equal `wanted`.
 #[cfg(target_arch = "x86_64")]
 #[inline]
-pub fn matches(fingerprints: &[u8; STEP], wanted: u8) -> u32 {
+pub(crate) fn matches(fingerprints: &[u8; STEP], wanted: u8) -> u32 {
     use std::arch::x86_64::{_mm_cmpeq_epi8, _mm_movemask_epi8, _mm_set_epi64x, _mm_set1_epi8};
     let word = |at: usize| fingerprints[at..].first_chunk::<8>().map_or(0, |bytes| i64::from_le_bytes(*bytes));
     // SAFETY: SSE2 is part of x86-64.

@@ -6,14 +6,14 @@
 use num_bigint::BigUint;
 
 /// A syntactically valid floating-point literal, not yet rounded.
-pub enum FloatText<'a> {
+pub(crate) enum FloatText<'a> {
     Infinity { negative: bool },
     Decimal(Decimal<'a>),
     Hex(Hex),
 }
 
 /// `<whole>.<fraction> * 10^exponent`, digits only.
-pub struct Decimal<'a> {
+pub(crate) struct Decimal<'a> {
     pub negative: bool,
     whole: &'a [u8],
     fraction: &'a [u8],
@@ -21,7 +21,7 @@ pub struct Decimal<'a> {
 }
 
 /// `mantissa * 2^exponent`. `sticky` is set if non-zero low digits were dropped.
-pub struct Hex {
+pub(crate) struct Hex {
     pub negative: bool,
     mantissa: u128,
     exponent: i64,
@@ -30,7 +30,7 @@ pub struct Hex {
 
 /// A binary floating-point format with values `mantissa * 2^exponent`. Exponents refer to the mantissa's lowest bit.
 #[derive(Clone, Copy)]
-pub struct Format {
+pub(crate) struct Format {
     pub mantissa_bits: u32,
     pub min_exponent: i32,
     pub max_exponent: i32,
@@ -38,7 +38,7 @@ pub struct Format {
 
 /// The magnitude of a number in a [`Format`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rounded {
+pub(crate) enum Rounded {
     Zero,
     /// The mantissa's highest bit is set, unless the exponent is the format's lowest.
     Finite {
@@ -49,7 +49,7 @@ pub enum Rounded {
 }
 
 /// Parses all of `text`. Returns `None` for invalid input and for NaN.
-pub fn scan(text: &[u8]) -> Option<FloatText<'_>> {
+pub(crate) fn scan(text: &[u8]) -> Option<FloatText<'_>> {
     let (negative, unsigned) = match text.split_first() {
         Some((b'-', rest)) => (true, rest),
         Some((b'+', rest)) => (false, rest),
@@ -113,11 +113,11 @@ fn scan_exponent(text: &[u8], marker: u8) -> Option<i64> {
 }
 
 impl Decimal<'_> {
-    pub fn is_zero(&self) -> bool {
+    pub(crate) fn is_zero(&self) -> bool {
         self.whole.iter().chain(self.fraction).all(|&digit| digit == b'0')
     }
 
-    pub fn round(&self, format: Format) -> Rounded {
+    pub(crate) fn round(&self, format: Format) -> Rounded {
         let mut digits: Vec<u8> =
             self.whole.iter().chain(self.fraction).copied().skip_while(|&digit| digit == b'0').collect();
         let mut exponent = self.exponent - self.fraction.len() as i64;
@@ -168,11 +168,11 @@ fn round_quotient(mut numerator: BigUint, mut denominator: BigUint, format: Form
 }
 
 impl Hex {
-    pub fn is_zero(&self) -> bool {
+    pub(crate) fn is_zero(&self) -> bool {
         self.mantissa == 0
     }
 
-    pub fn round(&self, format: Format) -> Rounded {
+    pub(crate) fn round(&self, format: Format) -> Rounded {
         round(self.mantissa, self.exponent, self.sticky, format)
     }
 
@@ -191,7 +191,7 @@ impl Hex {
 
 /// Rounds `value * 2^exponent` to `format`. `sticky` means that the exact number is larger, by less than `2^exponent`.
 /// It may be set only if `value` has more bits than the mantissa.
-pub fn round(value: u128, exponent: i64, sticky: bool, format: Format) -> Rounded {
+pub(crate) fn round(value: u128, exponent: i64, sticky: bool, format: Format) -> Rounded {
     if value == 0 {
         return Rounded::Zero;
     }

@@ -8,13 +8,13 @@
 
 /// Whether matching is sensitive to ASCII case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Case {
+pub(crate) enum Case {
     Sensitive,
     Insensitive,
 }
 
 /// Returns whether all of `text` matches `pattern`.
-pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
+pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }

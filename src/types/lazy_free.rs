@@ -52,12 +52,12 @@ thread_local! {
 }
 
 /// Enables lazy freeing on this thread, which must then call [`free_some`] whenever [`is_empty`] is false.
-pub fn enable() {
+pub(crate) fn enable() {
     IS_ENABLED.set(true);
 }
 
 /// Frees an unreachable object, immediately if it is small and otherwise incrementally.
-pub fn free_later(object: Box<Object>) {
+pub(crate) fn free_later(object: Box<Object>) {
     let is_small = object.len() <= MAX_IMMEDIATE_ELEMENTS && object.heap_bytes() <= MAX_IMMEDIATE_BYTES;
     if is_small || !is_enabled() {
         return drop(object);
@@ -66,7 +66,7 @@ pub fn free_later(object: Box<Object>) {
 }
 
 /// Frees nodes trimmed from a list, incrementally if there are many.
-pub fn free_trimmed_later(nodes: TrimmedNodes) {
+pub(crate) fn free_trimmed_later(nodes: TrimmedNodes) {
     if nodes.len() > MAX_IMMEDIATE_ELEMENTS as u64 && is_enabled() {
         enqueue(Pending::Trimmed(nodes));
     }
@@ -90,24 +90,24 @@ fn set_bytes(bytes: usize) {
 
 /// Returns whether this thread's queue is empty.
 #[inline]
-pub fn is_empty() -> bool {
+pub(crate) fn is_empty() -> bool {
     BYTES.get() == 0
 }
 
 /// Returns the number of objects in this thread's queue.
-pub fn len() -> usize {
+pub(crate) fn len() -> usize {
     QUEUE.with_borrow(Vec::len)
 }
 
 /// Returns the approximate bytes queued on all threads. They still count as used memory, but eviction need not reclaim
 /// them.
 #[inline]
-pub fn all_bytes() -> usize {
+pub(crate) fn all_bytes() -> usize {
     ALL_BYTES.load(Ordering::Relaxed)
 }
 
 /// Frees about `budget` elements. Returns whether more remain.
-pub fn free_some(budget: usize) -> bool {
+pub(crate) fn free_some(budget: usize) -> bool {
     let Some((mut pending, bytes)) = QUEUE.with_borrow_mut(Vec::pop) else { return false };
     // Measure the bytes freed instead of the bytes remaining, which could take longer to compute than this step.
     let before = memory::thread_bytes();

@@ -20,7 +20,7 @@ const MAX_CHARS: usize = 5 * 1024;
 const FRACTION_DIGITS: usize = 17;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LongDouble {
+pub(crate) struct LongDouble {
     negative: bool,
     magnitude: Magnitude,
 }
@@ -50,22 +50,22 @@ impl From<Rounded> for Magnitude {
 
 impl LongDouble {
     /// The greatest finite value.
-    pub const MAX: LongDouble = LongDouble {
+    pub(crate) const MAX: LongDouble = LongDouble {
         negative: false,
         magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXTENDED.max_exponent },
     };
     /// The least finite value.
-    pub const MIN: LongDouble = LongDouble { negative: true, ..LongDouble::MAX };
+    pub(crate) const MIN: LongDouble = LongDouble { negative: true, ..LongDouble::MAX };
 
     /// Returns `self < other` as in C: false if either is NaN, and both zeroes are equal.
-    pub fn is_below(self, other: LongDouble) -> bool {
+    pub(crate) fn is_below(self, other: LongDouble) -> bool {
         let difference = self - other;
         difference.negative && !matches!(difference.magnitude, Magnitude::Finite { mantissa: 0, .. } | Magnitude::Nan)
     }
 
     /// Parses all of `text` as C's `strtold` does: decimal, hexadecimal or `inf`. Like Redis ("value is not a valid
     /// float"), it rejects whitespace, NaN, out-of-range values, and texts of 5 KiB or more.
-    pub fn parse(text: &[u8]) -> Option<LongDouble> {
+    pub(crate) fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= MAX_CHARS {
             return None;
         }
@@ -82,12 +82,12 @@ impl LongDouble {
     }
 
     /// Returns `false` for the results that Redis rejects with "increment would produce NaN or Infinity".
-    pub fn is_finite(self) -> bool {
+    pub(crate) fn is_finite(self) -> bool {
         matches!(self.magnitude, Magnitude::Finite { .. })
     }
 
     /// Formats the value without an exponent, rounded to 17 decimal places and without trailing zeros (`LD_STR_HUMAN`).
-    pub fn to_text(self) -> String {
+    pub(crate) fn to_text(self) -> String {
         let digits = match self.magnitude {
             Magnitude::Finite { mantissa, exponent } => fixed_point(mantissa, exponent),
             Magnitude::Infinite => "inf".into(),

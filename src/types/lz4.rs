@@ -11,7 +11,7 @@ const MIN_COMPRESSED_BYTES: usize = if cfg!(test) { 16 } else { 128 };
 
 /// Whether a run is, or should be, compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Packing {
+pub(super) enum Packing {
     Plain,
     Compressed,
 }
@@ -21,13 +21,13 @@ const MAX_SKIPPED_RUNS: u8 = 63;
 
 /// Exponential backoff for compression: after attempts that saved nothing, more and more runs are skipped.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CompressionBackoff {
+pub(super) struct CompressionBackoff {
     runs_to_skip: u8,
     skipped: u8,
 }
 
 impl CompressionBackoff {
-    pub fn next(&mut self) -> Packing {
+    pub(super) fn next(&mut self) -> Packing {
         if self.skipped < self.runs_to_skip {
             self.skipped += 1;
             return Packing::Plain;
@@ -35,7 +35,7 @@ impl CompressionBackoff {
         Packing::Compressed
     }
 
-    pub fn record_result(&mut self, became: Packing) {
+    pub(super) fn record_result(&mut self, became: Packing) {
         self.skipped = 0;
         self.runs_to_skip = match became {
             Packing::Compressed => 0,
@@ -46,14 +46,14 @@ impl CompressionBackoff {
 
 /// The compressor's reusable buffers.
 #[derive(Default)]
-pub struct Lz4 {
+pub(super) struct Lz4 {
     table: Option<CompressTable>,
     out: Vec<u8>,
 }
 
 impl Lz4 {
     /// Compresses `run`. Returns `None` if its size is out of range or compression saves no more than an eighth.
-    pub fn compress(&mut self, run: &[u8]) -> Option<&[u8]> {
+    pub(super) fn compress(&mut self, run: &[u8]) -> Option<&[u8]> {
         if !(MIN_COMPRESSED_BYTES..=MAX_COMPRESSED_BYTES).contains(&run.len()) {
             return None;
         }
@@ -69,7 +69,7 @@ impl Lz4 {
 
 /// Decompresses the output of [`Lz4::compress`] into `room`. `raw_bytes` is the uncompressed size.
 #[inline]
-pub fn decompress<'a>(packed: &[u8], raw_bytes: usize, room: &'a mut Vec<u8>) -> &'a [u8] {
+pub(super) fn decompress<'a>(packed: &[u8], raw_bytes: usize, room: &'a mut Vec<u8>) -> &'a [u8] {
     if room.len() < raw_bytes {
         room.resize(raw_bytes, 0);
     }

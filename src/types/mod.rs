@@ -8,29 +8,29 @@
 //!
 //! Knows nothing about keys, commands, replies or configuration.
 
-pub mod bits;
-pub mod byte_text;
-pub mod dict;
-pub mod extendible;
-pub mod float_text;
-pub mod geo;
-pub mod glob;
-pub mod hash;
-pub mod hll;
-pub mod lazy_free;
-pub mod list;
-pub mod long_double;
+pub(crate) mod bits;
+pub(crate) mod byte_text;
+pub(crate) mod dict;
+pub(crate) mod extendible;
+pub(crate) mod float_text;
+pub(crate) mod geo;
+pub(crate) mod glob;
+pub(crate) mod hash;
+pub(crate) mod hll;
+pub(crate) mod lazy_free;
+pub(crate) mod list;
+pub(crate) mod long_double;
 mod lz4;
 mod member;
 pub mod numbers;
 mod object;
-pub mod packed;
-pub mod quote;
-pub mod rng;
+pub(crate) mod packed;
+pub(crate) mod quote;
+pub(crate) mod rng;
 mod scratch;
-pub mod set;
-pub mod stream;
+pub(crate) mod set;
+pub(crate) mod stream;
 pub mod value;
-pub mod zset;
+pub(crate) mod zset;
 
 pub use object::{Collection, Encodings, Kind, Object, packed_encoding};

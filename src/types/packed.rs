@@ -26,7 +26,7 @@ const LENGTH_16: u8 = 254;
 const LENGTH_32: u8 = 255;
 
 /// Maximum length of an `i64` in decimal.
-pub const MAX_INTEGER_TEXT: usize = 20;
+pub(crate) const MAX_INTEGER_TEXT: usize = 20;
 
 /// A decoded element of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -36,7 +36,7 @@ pub enum Item<'a> {
 }
 
 /// A buffer for an integer's decimal text.
-pub type IntegerText = [u8; MAX_INTEGER_TEXT];
+pub(crate) type IntegerText = [u8; MAX_INTEGER_TEXT];
 
 impl<'a> Item<'a> {
     /// Returns the item that `text` is stored as.
@@ -88,13 +88,13 @@ impl<'a> Item<'a> {
 
 /// Appends a text.
 #[inline]
-pub fn push(out: &mut Vec<u8>, text: &[u8]) {
+pub(crate) fn push(out: &mut Vec<u8>, text: &[u8]) {
     push_item(out, Item::of(text));
 }
 
 /// Appends an element. A string must not be the text of an integer.
 #[inline]
-pub fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
+pub(crate) fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
     match item {
         Item::Int(number @ 0..=MAX_SMALL) => out.push(SMALL_INTEGER + number as u8),
         Item::Int(number) => {
@@ -122,7 +122,7 @@ pub fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
 
 /// Returns the first element of a run and its encoded size, or `None` if the run is empty.
 #[inline]
-pub fn first(run: &[u8]) -> Option<(Item<'_>, usize)> {
+pub(crate) fn first(run: &[u8]) -> Option<(Item<'_>, usize)> {
     let (&tag, rest) = run.split_first()?;
     Some(match tag {
         0..=191 => (Item::Str(&rest[..usize::from(tag)]), 1 + usize::from(tag)),
@@ -153,7 +153,7 @@ pub struct Items<'a> {
 
 /// Iterates over the elements of a run.
 #[inline]
-pub fn items(run: &[u8]) -> Items<'_> {
+pub(crate) fn items(run: &[u8]) -> Items<'_> {
     Items { run, at: 0 }
 }
 

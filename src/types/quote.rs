@@ -12,10 +12,10 @@ use std::ops::Range;
 
 /// Error: a quote is not closed, or a closing quote is not followed by whitespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unbalanced;
+pub(crate) struct Unbalanced;
 
 /// Splits `line` into words. Returns `None` if its quotes are unbalanced.
-pub fn split_quoted(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(crate) fn split_quoted(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut bytes = Vec::with_capacity(line.len());
     let mut ranges = Vec::new();
     split_quoted_into(line, &mut bytes, |range| ranges.push(range)).ok()?;
@@ -25,7 +25,11 @@ pub fn split_quoted(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// Appends the words of `line` to `out`, and calls `each` with each word's range in `out`.
 ///
 /// `out` grows by at most `line.len()` bytes. After an error it holds the preceding words and part of the invalid one.
-pub fn split_quoted_into(line: &[u8], out: &mut Vec<u8>, mut each: impl FnMut(Range<usize>)) -> Result<(), Unbalanced> {
+pub(crate) fn split_quoted_into(
+    line: &[u8],
+    out: &mut Vec<u8>,
+    mut each: impl FnMut(Range<usize>),
+) -> Result<(), Unbalanced> {
     let mut rest = line;
     loop {
         rest = skip_blanks(rest);
@@ -103,7 +107,7 @@ fn skip_blanks(line: &[u8]) -> &[u8] {
 }
 
 /// Matches C's `isspace`. That includes vertical tab and form feed, although these do not end an unquoted word.
-pub fn is_blank(byte: u8) -> bool {
+pub(crate) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r')
 }
 
@@ -127,7 +131,7 @@ fn hex_value(digit: u8) -> u8 {
 }
 
 /// Displays bytes in double quotes, escaping everything except printable ASCII. [`split_quoted`] parses the result.
-pub struct Quoted<'a>(pub &'a [u8]);
+pub(crate) struct Quoted<'a>(pub &'a [u8]);
 
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -149,12 +153,12 @@ impl fmt::Display for Quoted<'_> {
 }
 
 /// Formats bytes as a [`Quoted`] string.
-pub fn quote(bytes: &[u8]) -> String {
+pub(crate) fn quote(bytes: &[u8]) -> String {
     Quoted(bytes).to_string()
 }
 
 /// Returns the word unchanged if [`split_quoted`] would parse it back, and as a [`Quoted`] string otherwise.
-pub fn quote_if_needed(word: &[u8]) -> String {
+pub(crate) fn quote_if_needed(word: &[u8]) -> String {
     let is_plain = !word.is_empty() && word.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(byte));
     if is_plain { String::from_utf8_lossy(word).into_owned() } else { quote(word) }
 }

@@ -10,7 +10,7 @@ use super::lz4::Lz4;
 const MAX_KEPT_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
-pub struct Scratch {
+pub(super) struct Scratch {
     /// The buffer for decompressed runs.
     pub raw: Vec<u8>,
     /// The buffer for building edited runs.
@@ -28,7 +28,7 @@ thread_local! {
 
 /// Runs `work` with the thread's scratch buffers.
 #[inline]
-pub fn with_scratch<R>(work: impl FnOnce(&mut Scratch) -> R) -> R {
+pub(super) fn with_scratch<R>(work: impl FnOnce(&mut Scratch) -> R) -> R {
     let mut scratch = SCRATCH.take().unwrap_or_default();
     let result = work(&mut scratch);
     for buffer in [&mut scratch.raw, &mut scratch.built, &mut scratch.needle] {

@@ -22,7 +22,7 @@ use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Maximum states that a search may visit. A window from a correct server takes hundreds to thousands.
-pub const BUDGET: usize = 3_000_000;
+pub(crate) const BUDGET: usize = 3_000_000;
 /// State budget of the first attempt. Each further attempt doubles it. Restarting with a different branch order escapes
 /// a bad early choice much faster than backtracking does.
 const FIRST_BUDGET: usize = 2_000;
@@ -30,11 +30,11 @@ const FIRST_BUDGET: usize = 2_000;
 const DEVIATION: usize = 30;
 /// Number of commands, in send order, whose replies are checked ahead of their turn.
 const LOOK_AHEAD: usize = 48;
-pub const MAX_CLIENTS: usize = 64;
+pub(crate) const MAX_CLIENTS: usize = 64;
 
 /// One command of a history.
 #[derive(Clone, Debug)]
-pub struct Op {
+pub(crate) struct Op {
     pub client: usize,
     pub database: u8,
     pub cmd: Cmd,
@@ -60,7 +60,7 @@ impl Op {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// A valid order was found, after this many steps.
     Serialisable(usize),
     /// No valid order exists. Holds the longest valid prefix found.
@@ -116,7 +116,7 @@ struct Search<'a> {
 }
 
 /// Checks a history that begins in the state `start`.
-pub fn check(ops: &[Op], start: &Data, values: &mut Values, budget: usize) -> Verdict {
+pub(crate) fn check(ops: &[Op], start: &Data, values: &mut Values, budget: usize) -> Verdict {
     let mut states = 0;
     let mut longest = Vec::new();
     let mut portion = FIRST_BUDGET;

@@ -27,7 +27,7 @@ struct Client {
 }
 
 #[derive(Default, Debug)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub windows: usize,
     pub commands: usize,
     pub dropped: usize,
@@ -36,7 +36,7 @@ pub struct Tally {
     pub max_states: usize,
 }
 
-pub struct Driver<'a> {
+pub(crate) struct Driver<'a> {
     server: &'a Server,
     seed: u64,
     slots: Slots,
@@ -63,7 +63,7 @@ fn connect(server: &Server, database: u8) -> Conn {
 }
 
 impl<'a> Driver<'a> {
-    pub fn new(server: &'a Server, seed: u64, clients: usize, slots: Slots) -> Driver<'a> {
+    pub(crate) fn new(server: &'a Server, seed: u64, clients: usize, slots: Slots) -> Driver<'a> {
         let client = |i: usize| Client {
             conn: connect(server, database_of(i)),
             script: Script { planned: Vec::new(), units: Vec::new() },
@@ -89,7 +89,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Runs one window and checks it.
-    pub fn window(&mut self) {
+    pub(crate) fn window(&mut self) {
         let mut values = Values::new();
         let start = data(&self.held, &mut values);
         self.history.clear();
@@ -282,7 +282,7 @@ fn data(held: &[Vec<Reply>], values: &mut Values) -> Data {
 }
 
 /// Formats a history for a failure report: the longest order found, then the commands that could not be placed.
-pub fn report(ops: &[Op], start: &Data, longest: &[usize], values: &Values) -> String {
+pub(crate) fn report(ops: &[Op], start: &Data, longest: &[usize], values: &Values) -> String {
     let mut text = format!("at first: {}\n", show_data(start, values));
     text += "longest valid order (sent-answered client database: command -> reply):\n";
     longest.iter().for_each(|&i| text += &show(&ops[i], values));

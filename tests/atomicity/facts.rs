@@ -3,7 +3,7 @@
 use crate::checker::Op;
 use crate::model::{Cmd, Id, KEYS, NONE, Out, SLOTS, Slots, Values, bit, is_sink, slot};
 
-pub struct Facts {
+pub(crate) struct Facts {
     /// The slots that its reply or effect depends on. For an EXEC, this includes the watched slots.
     pub depends_on: Slots,
     /// The slots that it may change, or touch in the sense of WATCH.
@@ -19,7 +19,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    pub fn of(op: &Op, watch: Option<&Op>, values: &Values) -> Facts {
+    pub(crate) fn of(op: &Op, watch: Option<&Op>, values: &Values) -> Facts {
         let idle = op.out.as_ref().is_some_and(|out| op.cmd.changed_nothing(out));
         let mut facts = Facts {
             depends_on: op.cmd.depends_on(op.database) | watch.map_or(0, |watch| watch.cmd.slots(watch.database)),
@@ -39,7 +39,7 @@ impl Facts {
     }
 
     /// Whether a command may leave a slot with this value, or with none.
-    pub fn may_leave(&self, slot: usize, id: Id) -> bool {
+    pub(crate) fn may_leave(&self, slot: usize, id: Id) -> bool {
         let mask = if id == NONE { self.empties } else { self.carries_into };
         mask & (1 << slot) != 0 || self.puts.contains(&(slot, id))
     }

@@ -7,29 +7,29 @@ use crate::common::conn::Reply;
 use std::collections::HashMap;
 
 /// The keys of the workload, at least two on each of four shards, two with a common hash tag.
-pub const KEYS: [&str; 10] = ["alpha", "mu", "delta", "beta", "tau", "zeta", "{t}one", "{t}two", "bits", "mask"];
+pub(crate) const KEYS: [&str; 10] = ["alpha", "mu", "delta", "beta", "tau", "zeta", "{t}one", "{t}two", "bits", "mask"];
 /// Keys from this index on are only overwritten or read, so BITOP results never reach the other keys. A value that has
 /// disappeared from the other keys therefore cannot reappear.
-pub const FIRST_SINK: usize = 8;
-pub const DATABASES: usize = 2;
-pub const SLOTS: usize = DATABASES * KEYS.len();
+pub(crate) const FIRST_SINK: usize = 8;
+pub(crate) const DATABASES: usize = 2;
+pub(crate) const SLOTS: usize = DATABASES * KEYS.len();
 
 /// An index into `KEYS`.
-pub type Key = u8;
+pub(crate) type Key = u8;
 /// An interned value; zero is no value.
-pub type Id = u32;
-pub const NONE: Id = 0;
+pub(crate) type Id = u32;
+pub(crate) const NONE: Id = 0;
 
 /// A bitmask of slots. A slot is one key in one database.
-pub type Slots = u32;
+pub(crate) type Slots = u32;
 /// The value of each slot: the first database, then the second.
-pub type Data = [Id; SLOTS];
+pub(crate) type Data = [Id; SLOTS];
 
-pub fn slot(database: u8, key: Key) -> usize {
+pub(crate) fn slot(database: u8, key: Key) -> usize {
     database as usize * KEYS.len() + key as usize
 }
 
-pub fn bit(database: u8, key: Key) -> Slots {
+pub(crate) fn bit(database: u8, key: Key) -> Slots {
     1 << slot(database, key)
 }
 
@@ -40,12 +40,12 @@ fn whole(database: u8) -> Slots {
     (ALL >> KEYS.len()) << (database as usize * KEYS.len())
 }
 
-pub fn is_sink(slot: usize) -> bool {
+pub(crate) fn is_sink(slot: usize) -> bool {
     slot % KEYS.len() >= FIRST_SINK
 }
 
 /// The values of one window.
-pub struct Values {
+pub(crate) struct Values {
     ids: HashMap<Vec<u8>, Id>,
     bytes: Vec<Vec<u8>>,
     numbers: Vec<Option<i64>>,
@@ -53,11 +53,11 @@ pub struct Values {
 }
 
 impl Values {
-    pub fn new() -> Values {
+    pub(crate) fn new() -> Values {
         Values { ids: HashMap::new(), bytes: vec![Vec::new()], numbers: vec![None], appended: HashMap::new() }
     }
 
-    pub fn id(&mut self, bytes: &[u8]) -> Id {
+    pub(crate) fn id(&mut self, bytes: &[u8]) -> Id {
         if let Some(&id) = self.ids.get(bytes) {
             return id;
         }
@@ -70,16 +70,16 @@ impl Values {
         id
     }
 
-    pub fn bytes(&self, id: Id) -> &[u8] {
+    pub(crate) fn bytes(&self, id: Id) -> &[u8] {
         &self.bytes[id as usize]
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.bytes.len()
     }
 
     /// Whether only one command can have made the value. Counters can reach the same number in several ways.
-    pub fn unique(&self, id: Id) -> bool {
+    pub(crate) fn unique(&self, id: Id) -> bool {
         id != NONE && self.numbers[id as usize].is_none()
     }
 
@@ -120,14 +120,14 @@ impl Values {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BitOp {
+pub(crate) enum BitOp {
     And,
     Or,
     Xor,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cmd {
+pub(crate) enum Cmd {
     Get(Key),
     Set(Key, Id),
     GetSet(Key, Id),
@@ -164,7 +164,7 @@ pub enum Cmd {
 
 /// A decoded reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Out {
+pub(crate) enum Out {
     Ok,
     Nil,
     Int(i64),
@@ -182,7 +182,7 @@ pub enum Out {
 }
 
 /// Decodes the reply to `cmd`.
-pub fn decode(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
+pub(crate) fn decode(cmd: &Cmd, reply: &Reply, values: &mut Values) -> Out {
     match (cmd, reply) {
         (_, Reply::Simple(text)) if text == b"OK" => Out::Ok,
         (Cmd::Exec(_), Reply::NilArray) => Out::Aborted,
@@ -214,7 +214,7 @@ fn decode_keys(items: &[Reply]) -> Option<Out> {
 
 impl Cmd {
     /// Returns the slots of the command's keys in `database`.
-    pub fn slots(&self, database: u8) -> Slots {
+    pub(crate) fn slots(&self, database: u8) -> Slots {
         let all = |keys: &[Key]| keys.iter().map(|&key| bit(database, key)).fold(0, |a, b| a | b);
         match self {
             Cmd::Get(k) | Cmd::Set(k, _) | Cmd::GetSet(k, _) | Cmd::GetDel(k) | Cmd::SetNx(k, _) => all(&[*k]),
@@ -231,7 +231,7 @@ impl Cmd {
     }
 
     /// The slots that its reply or its effect depends on.
-    pub fn depends_on(&self, database: u8) -> Slots {
+    pub(crate) fn depends_on(&self, database: u8) -> Slots {
         match self {
             Cmd::SwapDb | Cmd::FlushAll | Cmd::Snapshot => ALL,
             Cmd::FlushDb | Cmd::DbSize | Cmd::Keys => whole(database),
@@ -241,7 +241,7 @@ impl Cmd {
     }
 
     /// The slots that it may change, or touch in the sense of WATCH.
-    pub fn may_touch(&self, database: u8) -> Slots {
+    pub(crate) fn may_touch(&self, database: u8) -> Slots {
         match self {
             Cmd::Exec(cmds) => cmds.iter().fold(0, |a, cmd| a | cmd.may_touch(database)),
             Cmd::BitOp(_, to, _) => bit(database, *to),
@@ -251,7 +251,7 @@ impl Cmd {
         }
     }
 
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         match self {
             Cmd::Get(_) | Cmd::MGet(_) | Cmd::Exists(_) | Cmd::DbSize | Cmd::Keys | Cmd::Watch(_) | Cmd::Snapshot => {
                 true
@@ -262,7 +262,7 @@ impl Cmd {
     }
 
     /// Whether its reply proves that it changed nothing.
-    pub fn changed_nothing(&self, out: &Out) -> bool {
+    pub(crate) fn changed_nothing(&self, out: &Out) -> bool {
         match self {
             Cmd::GetDel(_) => *out == Out::Nil,
             Cmd::SetNx(..) | Cmd::MSetNx(_) | Cmd::Del(_) => *out == Out::Int(0),
@@ -284,7 +284,7 @@ impl Cmd {
 
     /// Runs the command on `data` and returns the slots that it touched in the sense of WATCH, or `None` if its reply
     /// would differ from `want`.
-    pub fn run(&self, database: u8, data: &mut Data, values: &mut Values, want: Option<&Out>) -> Option<Slots> {
+    pub(crate) fn run(&self, database: u8, data: &mut Data, values: &mut Values, want: Option<&Out>) -> Option<Slots> {
         let at = |key: Key| slot(database, key);
         let says = |out: Out| want.is_none_or(|want| *want == out);
         let value = |id: Id| if id == NONE { Out::Nil } else { Out::Value(id) };

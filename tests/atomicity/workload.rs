@@ -11,7 +11,7 @@ const DROPPED_ONE_IN: usize = 150;
 /// On average, one in this many commands operates on whole databases.
 const WIDE_ONE_IN: usize = 60;
 /// The shard count, which determines which commands of a pipeline are ordered.
-pub const SHARDS: usize = 4;
+pub(crate) const SHARDS: usize = 4;
 
 /// Runs the commands in ARGV, each preceded by its length, and replies as EXEC would.
 const RUN_COMMANDS: &str = "local replies, at = {}, 1
@@ -21,10 +21,10 @@ const RUN_COMMANDS: &str = "local replies, at = {}, 1
     end
     return replies";
 
-pub type Args = Vec<Vec<u8>>;
+pub(crate) type Args = Vec<Vec<u8>>;
 
 /// A command that is recorded for the checker.
-pub struct Planned {
+pub(crate) struct Planned {
     pub cmd: Cmd,
     /// Indices of earlier commands in the same script that must take effect first.
     pub after: Vec<usize>,
@@ -33,7 +33,7 @@ pub struct Planned {
 
 /// How a reply is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expect {
+pub(crate) enum Expect {
     /// A plain acknowledgement: OK or QUEUED.
     Ack,
     /// The reply to the script's command with this index.
@@ -41,7 +41,7 @@ pub enum Expect {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Then {
+pub(crate) enum Then {
     Read,
     /// The connection is closed after the requests.
     Close,
@@ -50,31 +50,31 @@ pub enum Then {
 }
 
 /// Requests that are sent together. The next unit is sent when all their replies have arrived.
-pub struct Unit {
+pub(crate) struct Unit {
     pub requests: Vec<Args>,
     pub expects: Vec<Expect>,
     pub then: Then,
 }
 
 /// The requests of one client in one window.
-pub struct Script {
+pub(crate) struct Script {
     pub planned: Vec<Planned>,
     pub units: Vec<Unit>,
 }
 
 /// Whether slots move between shards during the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Slots {
+pub(crate) enum Slots {
     Stay,
     Move,
 }
 
 /// The database that a client stays in.
-pub fn database_of(client: usize) -> u8 {
+pub(crate) fn database_of(client: usize) -> u8 {
     u8::from(client % 6 == 5)
 }
 
-pub struct ScriptBuilder<'a> {
+pub(crate) struct ScriptBuilder<'a> {
     rng: Rng,
     slots: Slots,
     database: u8,
@@ -86,7 +86,7 @@ pub struct ScriptBuilder<'a> {
 }
 
 /// Returns the script of one client in one window. It is deterministic for a given seed.
-pub fn script(seed: u64, window: usize, client: usize, slots: Slots, values: &mut Values) -> Script {
+pub(crate) fn script(seed: u64, window: usize, client: usize, slots: Slots, values: &mut Values) -> Script {
     let mut rng = Rng::new(seed ^ (window as u64) << 20 ^ client as u64);
     rng.next();
     let script = Script { planned: Vec::new(), units: Vec::new() };
@@ -336,7 +336,7 @@ fn in_order(first: &Cmd, second: &Cmd, database: u8, placed: Slots) -> bool {
 }
 
 /// Encodes a command as request arguments.
-pub fn args(cmd: &Cmd, values: &Values) -> Args {
+pub(crate) fn args(cmd: &Cmd, values: &Values) -> Args {
     let name = |key: Key| KEYS[key as usize].as_bytes().to_vec();
     let value = |id: Id| values.bytes(id).to_vec();
     let words = |line: &str| -> Args { line.split(' ').map(|word| word.as_bytes().to_vec()).collect() };

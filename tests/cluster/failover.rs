@@ -5,7 +5,7 @@ use crate::common::{Node, wait_until};
 use crate::support::{Cluster, Router, cluster_info, line_of, repeating};
 
 #[track_caller]
-pub fn wait_for_promotion(node: &Node, key: &str) {
+pub(crate) fn wait_for_promotion(node: &Node, key: &str) {
     wait_until("the replica takes writes", || !node.conn().cmd(&format!("PERSIST {key}")).is_error());
 }
 

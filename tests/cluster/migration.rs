@@ -24,7 +24,7 @@ fn pipeline(conn: &mut Conn, lines: impl Iterator<Item = String>) {
 }
 
 /// Returns a field of the newest job.
-pub fn job(node: &Node, field: &str) -> String {
+pub(crate) fn job(node: &Node, field: &str) -> String {
     node.conn()
         .ok("CLUSTER GETSLOTMIGRATIONS")
         .items()
@@ -34,7 +34,7 @@ pub fn job(node: &Node, field: &str) -> String {
 }
 
 #[track_caller]
-pub fn await_state(node: &Node, state: &str) {
+pub(crate) fn await_state(node: &Node, state: &str) {
     wait_until(&format!("a migration is in the state {state}"), || {
         let now = job(node, "state");
         assert!(now != "failed" || state == "failed", "{}", job(node, "message"));
@@ -43,29 +43,29 @@ pub fn await_state(node: &Node, state: &str) {
 }
 
 #[track_caller]
-pub fn await_failure(node: &Node, message: &str) {
+pub(crate) fn await_failure(node: &Node, message: &str) {
     await_state(node, "failed");
     assert!(job(node, "message").contains(message), "{}", job(node, "message"));
 }
 
-pub fn begin(cluster: &Cluster, from: usize) {
+pub(crate) fn begin(cluster: &Cluster, from: usize) {
     cluster.nodes[from].conn().ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOTS} NODE {}", cluster.ids[1 - from]));
 }
 
 /// Runs a migration from the first node to the second, and holds it just before its pause.
 #[track_caller]
-pub fn begin_and_hold(cluster: &Cluster) {
+pub(crate) fn begin_and_hold(cluster: &Cluster) {
     cluster.nodes[0].conn().ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
     begin(cluster, 0);
     await_state(&cluster.nodes[0], "waiting-to-pause");
 }
 
 /// Counts the keys in the slot of `{b}`, including hidden ones.
-pub fn tagged_keys(node: &Node) -> i64 {
+pub(crate) fn tagged_keys(node: &Node) -> i64 {
     node.conn().ok(&format!("CLUSTER COUNTKEYSINSLOT {}", slot_of(b"b"))).int()
 }
 
-pub fn restart(node: &mut Node) {
+pub(crate) fn restart(node: &mut Node) {
     node.restart();
     wait_until("a node has loaded its files", || info_number(&mut node.conn(), "loading") == 0);
 }

@@ -12,12 +12,12 @@ use crate::common::{Conn, Kind, Node, Reply, free_port, slot_of, wait_until};
 const BUS_PORT_OFFSET: u16 = 7;
 const MAX_REDIRECTIONS: usize = 10_000;
 
-pub fn bus_port(node: &Node) -> u16 {
+pub(crate) fn bus_port(node: &Node) -> u16 {
     node.port + BUS_PORT_OFFSET
 }
 
 /// Starts a node in cluster mode that knows no other node.
-pub fn start_node(kind: Kind, directives: &[(&str, &str)]) -> Node {
+pub(crate) fn start_node(kind: Kind, directives: &[(&str, &str)]) -> Node {
     let port = free_port();
     let (bus, cores) = ((port + BUS_PORT_OFFSET).to_string(), (port + 1).to_string());
     let mut all = vec![("cluster-enabled", "yes"), ("cluster-port", &bus), ("repl-timeout", "60")];
@@ -29,27 +29,27 @@ pub fn start_node(kind: Kind, directives: &[(&str, &str)]) -> Node {
 }
 
 #[track_caller]
-pub fn id(node: &Node) -> String {
+pub(crate) fn id(node: &Node) -> String {
     node.conn().ok("CLUSTER MYID").text()
 }
 
 /// Returns a field of CLUSTER INFO, or an empty string if the node does not report it.
-pub fn cluster_info(node: &Node, field: &str) -> String {
+pub(crate) fn cluster_info(node: &Node, field: &str) -> String {
     let text = node.conn().cmd("CLUSTER INFO").text();
     text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().to_owned()
 }
 
 /// Returns a node's line in `viewer`'s CLUSTER NODES, or an empty string if the node is unknown there.
-pub fn line_of(viewer: &Node, id: &str) -> String {
+pub(crate) fn line_of(viewer: &Node, id: &str) -> String {
     viewer.conn().cmd("CLUSTER NODES").text().lines().find(|line| line.starts_with(id)).unwrap_or_default().to_owned()
 }
 
 /// Returns a key in one of these slots.
-pub fn key_in(slots: RangeInclusive<u16>) -> String {
+pub(crate) fn key_in(slots: RangeInclusive<u16>) -> String {
     (0..).map(|n: u32| format!("key{n}")).find(|key| slots.contains(&slot_of(key.as_bytes()))).expect("a key")
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     /// All nodes, with the initial primaries first.
     pub nodes: Vec<Node>,
     pub ids: Vec<String>,
@@ -60,7 +60,7 @@ impl Cluster {
     /// Starts a cluster and waits until all nodes agree and are in sync. The primaries share the slots evenly. Replicas
     /// are assigned to them round-robin.
     #[track_caller]
-    pub fn start(primaries: &[Kind], replicas: &[Kind], directives: &[(&str, &str)]) -> Cluster {
+    pub(crate) fn start(primaries: &[Kind], replicas: &[Kind], directives: &[(&str, &str)]) -> Cluster {
         Cluster::of(
             primaries.iter().chain(replicas).map(|kind| start_node(*kind, directives)).collect(),
             primaries.len(),
@@ -69,7 +69,7 @@ impl Cluster {
 
     /// Forms a cluster like [`Cluster::start`], from nodes that are already running.
     #[track_caller]
-    pub fn of(nodes: Vec<Node>, primaries: usize) -> Cluster {
+    pub(crate) fn of(nodes: Vec<Node>, primaries: usize) -> Cluster {
         let cluster = Cluster { ids: nodes.iter().map(id).collect(), nodes, primaries };
         for (n, node) in cluster.nodes.iter().enumerate() {
             let mut conn = node.conn();
@@ -99,19 +99,19 @@ impl Cluster {
     }
 
     /// Returns a primary's initial slots.
-    pub fn slots(&self, primary: usize) -> RangeInclusive<u16> {
+    pub(crate) fn slots(&self, primary: usize) -> RangeInclusive<u16> {
         let first = |primary: usize| (primary * 16384 / self.primaries) as u16;
         first(primary)..=first(primary + 1) - 1
     }
 
     /// Returns a key in a primary's initial slots.
-    pub fn key_of(&self, primary: usize) -> String {
+    pub(crate) fn key_of(&self, primary: usize) -> String {
         key_in(self.slots(primary))
     }
 }
 
 /// A client that follows MOVED and ASK, and returns all other replies.
-pub struct Router {
+pub(crate) struct Router {
     seed: String,
     owners: HashMap<u16, String>,
     conns: HashMap<String, Conn>,
@@ -119,12 +119,12 @@ pub struct Router {
 
 impl Router {
     /// Creates a router that sends commands for unknown slots to the node at `port`.
-    pub fn new(port: u16) -> Router {
+    pub(crate) fn new(port: u16) -> Router {
         Router { seed: format!("127.0.0.1:{port}"), owners: HashMap::new(), conns: HashMap::new() }
     }
 
     /// Runs a command whose first argument is its key. After an error it may or may not have run.
-    pub fn run(&mut self, args: &[&str]) -> io::Result<Reply> {
+    pub(crate) fn run(&mut self, args: &[&str]) -> io::Result<Reply> {
         let slot = slot_of(args[1].as_bytes());
         let mut address = self.owners.remove(&slot).unwrap_or_else(|| self.seed.clone());
         for _ in 0..MAX_REDIRECTIONS {
@@ -155,7 +155,7 @@ impl Router {
 }
 
 /// Repeats `step` on another thread while `work` runs, and once more after it.
-pub fn repeating(mut step: impl FnMut() + Send, work: impl FnOnce()) {
+pub(crate) fn repeating(mut step: impl FnMut() + Send, work: impl FnOnce()) {
     struct StopOnDrop<'a>(&'a AtomicBool);
     impl Drop for StopOnDrop<'_> {
         fn drop(&mut self) {

@@ -14,7 +14,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, PartialEq, Eq)]
-pub enum Reply {
+pub(crate) enum Reply {
     Simple(Vec<u8>),
     Error(Vec<u8>),
     Int(i64),
@@ -37,20 +37,20 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub fn is_error(&self) -> bool {
+    pub(crate) fn is_error(&self) -> bool {
         matches!(self, Reply::Error(_) | Reply::BulkError(_))
     }
 
-    pub fn is_nil(&self) -> bool {
+    pub(crate) fn is_nil(&self) -> bool {
         matches!(self, Reply::NilBulk | Reply::NilArray | Reply::Null)
     }
 
     /// Returns a string or number reply as text.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes()).into_owned()
     }
 
-    pub fn bytes(&self) -> Vec<u8> {
+    pub(crate) fn bytes(&self) -> Vec<u8> {
         match self {
             Reply::Simple(b) | Reply::Error(b) | Reply::Bulk(b) | Reply::Double(b) => b.clone(),
             Reply::BigNumber(b) | Reply::BulkError(b) => b.clone(),
@@ -61,12 +61,12 @@ impl Reply {
     }
 
     /// Returns the reply as text, or "(nil)" for a nil.
-    pub fn text_or_nil(&self) -> String {
+    pub(crate) fn text_or_nil(&self) -> String {
         if self.is_nil() { "(nil)".to_owned() } else { self.text() }
     }
 
     #[track_caller]
-    pub fn int(&self) -> i64 {
+    pub(crate) fn int(&self) -> i64 {
         match self {
             Reply::Int(n) => *n,
             other => panic!("not an integer: {other:?}"),
@@ -75,7 +75,7 @@ impl Reply {
 
     /// Returns the elements of an array, set or push, or a map's keys and values in alternation.
     #[track_caller]
-    pub fn items(&self) -> Vec<Reply> {
+    pub(crate) fn items(&self) -> Vec<Reply> {
         match self {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => items.clone(),
             Reply::Map(pairs) => pairs.iter().flat_map(|(k, v)| [k.clone(), v.clone()]).collect(),
@@ -84,7 +84,7 @@ impl Reply {
     }
 
     /// The value of a key in a map, or in a flat array of pairs.
-    pub fn get(&self, key: &str) -> Option<Reply> {
+    pub(crate) fn get(&self, key: &str) -> Option<Reply> {
         let items = self.items();
         items.chunks_exact(2).find(|pair| !pair[0].is_nil() && pair[0].text() == key).map(|pair| pair[1].clone())
     }
@@ -114,20 +114,20 @@ impl fmt::Debug for Reply {
 }
 
 /// Escapes bytes for display, and truncates long input.
-pub fn escape(bytes: &[u8]) -> String {
+pub(crate) fn escape(bytes: &[u8]) -> String {
     const SHOWN: usize = 400;
     let shown: String = bytes.iter().take(SHOWN).flat_map(|&b| std::ascii::escape_default(b)).map(char::from).collect();
     if bytes.len() > SHOWN { format!("{shown}... ({} bytes)", bytes.len()) } else { shown }
 }
 
 /// Encodes a request as a RESP array.
-pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
+pub(crate) fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut out = Vec::with_capacity(16 + args.iter().map(|a| a.as_ref().len() + 16).sum::<usize>());
     encode_into(&mut out, args);
     out
 }
 
-pub fn encode_into<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
+pub(crate) fn encode_into<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
     out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
     for arg in args {
         out.extend_from_slice(format!("${}\r\n", arg.as_ref().len()).as_bytes());
@@ -141,7 +141,7 @@ enum Stream {
     Unix(UnixStream),
 }
 
-pub struct Conn {
+pub(crate) struct Conn {
     stream: Stream,
     buf: Vec<u8>,
     /// Bytes of `buf` already consumed.
@@ -150,32 +150,32 @@ pub struct Conn {
 
 impl Conn {
     #[track_caller]
-    pub fn open(port: u16) -> Conn {
+    pub(crate) fn open(port: u16) -> Conn {
         Conn::try_open(&format!("127.0.0.1:{port}")).unwrap_or_else(|e| panic!("connecting to port {port}: {e}"))
     }
 
-    pub fn try_open(address: &str) -> io::Result<Conn> {
+    pub(crate) fn try_open(address: &str) -> io::Result<Conn> {
         Conn::over(TcpStream::connect(address)?)
     }
 
     /// Wraps a connection that a server opened. The server's requests are read as arrays.
-    pub fn over(stream: TcpStream) -> io::Result<Conn> {
+    pub(crate) fn over(stream: TcpStream) -> io::Result<Conn> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
         stream.set_write_timeout(Some(READ_TIMEOUT))?;
         Ok(Conn { stream: Stream::Tcp(stream), buf: Vec::new(), taken: 0 })
     }
 
-    pub fn open_unix(path: &Path) -> io::Result<Conn> {
+    pub(crate) fn open_unix(path: &Path) -> io::Result<Conn> {
         Conn::over_unix(UnixStream::connect(path)?)
     }
 
-    pub fn over_unix(stream: UnixStream) -> io::Result<Conn> {
+    pub(crate) fn over_unix(stream: UnixStream) -> io::Result<Conn> {
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
         Ok(Conn { stream: Stream::Unix(stream), buf: Vec::new(), taken: 0 })
     }
 
-    pub fn set_timeout(&self, timeout: Duration) {
+    pub(crate) fn set_timeout(&self, timeout: Duration) {
         let set = match &self.stream {
             Stream::Tcp(s) => s.set_read_timeout(Some(timeout)).and_then(|()| s.set_write_timeout(Some(timeout))),
             Stream::Unix(s) => s.set_read_timeout(Some(timeout)).and_then(|()| s.set_write_timeout(Some(timeout))),
@@ -184,28 +184,28 @@ impl Conn {
     }
 
     /// A second handle of the same socket, for a thread that only writes.
-    pub fn writer(&self) -> Box<dyn Write + Send> {
+    pub(crate) fn writer(&self) -> Box<dyn Write + Send> {
         match &self.stream {
             Stream::Tcp(s) => Box::new(s.try_clone().expect("duplicating a socket")),
             Stream::Unix(s) => Box::new(s.try_clone().expect("duplicating a socket")),
         }
     }
 
-    pub fn local_address(&self) -> String {
+    pub(crate) fn local_address(&self) -> String {
         match &self.stream {
             Stream::Tcp(s) => s.local_addr().map(|a| a.to_string()).unwrap_or_default(),
             Stream::Unix(_) => String::new(),
         }
     }
 
-    pub fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.stream {
             Stream::Tcp(s) => s.write_all(bytes),
             Stream::Unix(s) => s.write_all(bytes),
         }
     }
 
-    pub fn finish_writing(&self) {
+    pub(crate) fn finish_writing(&self) {
         let done = match &self.stream {
             Stream::Tcp(s) => s.shutdown(Shutdown::Write),
             Stream::Unix(s) => s.shutdown(Shutdown::Write),
@@ -215,7 +215,7 @@ impl Conn {
     }
 
     /// Closes so that the peer sees a reset instead of an orderly end.
-    pub fn reset(self) {
+    pub(crate) fn reset(self) {
         let Stream::Tcp(stream) = &self.stream else { return };
         let linger = libc::linger { l_onoff: 1, l_linger: 0 };
         // SAFETY: the option's value is a `linger` of the size given, alive during the call.
@@ -231,19 +231,19 @@ impl Conn {
         assert_eq!(done, 0, "SO_LINGER: {}", io::Error::last_os_error());
     }
 
-    pub fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<()> {
+    pub(crate) fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<()> {
         self.send_raw(&encode(args))
     }
 
     /// Sends the words of `line` and reads the reply. `""` is an empty word; for words with blanks use `argv`.
     #[track_caller]
-    pub fn cmd(&mut self, line: &str) -> Reply {
+    pub(crate) fn cmd(&mut self, line: &str) -> Reply {
         let words: Vec<&str> = line.split_whitespace().map(|w| if w == "\"\"" { "" } else { w }).collect();
         self.argv(&words)
     }
 
     #[track_caller]
-    pub fn argv<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
+    pub(crate) fn argv<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         let shown = || escape(&args.iter().map(AsRef::as_ref).collect::<Vec<_>>().join(&b' '));
         if let Err(e) = self.send(args) {
             panic!("sending {}: {e}", shown());
@@ -253,19 +253,19 @@ impl Conn {
 
     /// Runs a command like `cmd`, and panics on an error reply.
     #[track_caller]
-    pub fn ok(&mut self, line: &str) -> Reply {
+    pub(crate) fn ok(&mut self, line: &str) -> Reply {
         let reply = self.cmd(line);
         assert!(!reply.is_error(), "{line}: {reply:?}");
         reply
     }
 
-    pub fn read(&mut self) -> io::Result<Reply> {
+    pub(crate) fn read(&mut self) -> io::Result<Reply> {
         let (reply, _) = self.read_with_len()?;
         Ok(reply)
     }
 
     /// Returns a reply if a complete one is available, without blocking.
-    pub fn try_read(&mut self) -> io::Result<Option<Reply>> {
+    pub(crate) fn try_read(&mut self) -> io::Result<Option<Reply>> {
         loop {
             let mut at = self.taken;
             if !matches!(parse(&self.buf, &mut at), Parsed::Incomplete(_)) {
@@ -280,7 +280,7 @@ impl Conn {
         }
     }
 
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         match &self.stream {
             Stream::Tcp(s) => s.as_raw_fd(),
             Stream::Unix(s) => s.as_raw_fd(),
@@ -288,7 +288,7 @@ impl Conn {
     }
 
     /// Reads a reply, and returns it with its raw bytes.
-    pub fn read_raw(&mut self) -> io::Result<(Reply, Vec<u8>)> {
+    pub(crate) fn read_raw(&mut self) -> io::Result<(Reply, Vec<u8>)> {
         let (reply, len) = self.read_with_len()?;
         Ok((reply, self.buf[self.taken - len..self.taken].to_vec()))
     }
@@ -345,7 +345,7 @@ impl Conn {
     }
 
     /// Reads once and discards all buffered input. Returns the number of bytes read.
-    pub fn skip(&mut self) -> io::Result<usize> {
+    pub(crate) fn skip(&mut self) -> io::Result<usize> {
         let got = self.fill(1)?;
         self.buf.clear();
         self.taken = 0;
@@ -353,7 +353,7 @@ impl Conn {
     }
 
     /// Reads to the end of the stream. A reset counts as the end.
-    pub fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
         loop {
             match self.fill(1) {
                 Ok(0) => break,
@@ -367,13 +367,13 @@ impl Conn {
     }
 
     /// Whether the server has closed this connection, waiting up to the read timeout for it.
-    pub fn closed(&mut self) -> bool {
+    pub(crate) fn closed(&mut self) -> bool {
         self.read_to_end().is_ok()
     }
 }
 
 /// Waits until a descriptor is readable or closed. Returns a flag for each descriptor.
-pub fn wait_readable(fds: &[RawFd], timeout: Duration) -> io::Result<Vec<bool>> {
+pub(crate) fn wait_readable(fds: &[RawFd], timeout: Duration) -> io::Result<Vec<bool>> {
     let mut polled: Vec<libc::pollfd> =
         fds.iter().map(|&fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }).collect();
     // SAFETY: the pointer and the count are those of one vector, alive during the call.
@@ -386,7 +386,7 @@ pub fn wait_readable(fds: &[RawFd], timeout: Duration) -> io::Result<Vec<bool>> 
 }
 
 /// Returns whether the error means that the peer has closed or reset the connection.
-pub fn is_gone(e: &io::Error) -> bool {
+pub(crate) fn is_gone(e: &io::Error) -> bool {
     matches!(e.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 

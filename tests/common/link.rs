@@ -19,13 +19,13 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const POLL: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub(crate) enum Direction {
     Down,
     Up,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub(crate) enum Ending {
     Orderly,
     Reset,
 }
@@ -102,7 +102,7 @@ impl Shared {
     }
 }
 
-pub struct Link {
+pub(crate) struct Link {
     pub port: u16,
     shared: Arc<Shared>,
     listener: Option<JoinHandle<()>>,
@@ -110,7 +110,7 @@ pub struct Link {
 
 impl Link {
     /// Starts a proxy to a local port.
-    pub fn to(target: u16) -> Link {
+    pub(crate) fn to(target: u16) -> Link {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port for the link");
         listener.set_nonblocking(true).expect("a listener that can be polled");
         let port = listener.local_addr().expect("a bound listener").port();
@@ -123,36 +123,36 @@ impl Link {
         Link { port, shared, listener }
     }
 
-    pub fn cut(&self, ending: Ending) {
+    pub(crate) fn cut(&self, ending: Ending) {
         self.shared.end_all(ending);
     }
 
     /// Sets whether new connections are closed immediately. Existing connections are unaffected.
-    pub fn refuse(&self, refusing: bool) {
+    pub(crate) fn refuse(&self, refusing: bool) {
         self.shared.refusing.store(refusing, Ordering::SeqCst);
     }
 
-    pub fn stall(&self, stalled: bool) {
+    pub(crate) fn stall(&self, stalled: bool) {
         self.shared.stalled.store(stalled, Ordering::SeqCst);
     }
 
     /// Cuts all connections once, after `bytes` more bytes have passed in this direction.
-    pub fn limit(&self, direction: Direction, bytes: u64) {
+    pub(crate) fn limit(&self, direction: Direction, bytes: u64) {
         let way = self.shared.way(direction);
         way.cut_at.store(way.passed.load(Ordering::SeqCst) + bytes, Ordering::SeqCst);
     }
 
     /// How often a limit was reached.
-    pub fn cuts(&self) -> u64 {
+    pub(crate) fn cuts(&self) -> u64 {
         self.shared.cuts.load(Ordering::SeqCst)
     }
 
     /// Returns the number of accepted connections.
-    pub fn accepted(&self) -> u64 {
+    pub(crate) fn accepted(&self) -> u64 {
         self.shared.accepted.load(Ordering::SeqCst)
     }
 
-    pub fn passed(&self, direction: Direction) -> u64 {
+    pub(crate) fn passed(&self, direction: Direction) -> u64 {
         self.shared.way(direction).passed.load(Ordering::SeqCst)
     }
 }

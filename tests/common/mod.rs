@@ -13,48 +13,48 @@
 //! - `BASALT_TEST_BALANCE=shuffle` moves slots and connections between shards constantly. By default they do not move.
 #![allow(dead_code, unused_imports)] // each suite uses a part
 
-pub mod conn;
-pub mod link;
-pub mod node;
-pub mod proc;
-pub mod sentinels;
-pub mod server;
+pub(crate) mod conn;
+pub(crate) mod link;
+pub(crate) mod node;
+pub(crate) mod proc;
+pub(crate) mod sentinels;
+pub(crate) mod server;
 mod skip;
 
-pub use conn::{Conn, Reply};
-pub use link::Link;
-pub use node::{Kind, Node};
-pub use sentinels::Sentinels;
-pub use server::{Flavour, Launch, Server, free_port};
-pub use skip::{skip, skip_part};
+pub(crate) use conn::{Conn, Reply};
+pub(crate) use link::Link;
+pub(crate) use node::{Kind, Node};
+pub(crate) use sentinels::Sentinels;
+pub(crate) use server::{Flavour, Launch, Server, free_port};
+pub(crate) use skip::{skip, skip_part};
 
 use std::time::{Duration, Instant};
 
 /// Default timeout for a condition. It is generous, because only failing tests wait this long.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub fn ok() -> Reply {
+pub(crate) fn ok() -> Reply {
     Reply::Simple(b"OK".to_vec())
 }
 
-pub fn pong() -> Reply {
+pub(crate) fn pong() -> Reply {
     Reply::Simple(b"PONG".to_vec())
 }
 
 /// Returns a directive's value from CONFIG GET.
 #[track_caller]
-pub fn config(conn: &mut Conn, name: &str) -> String {
+pub(crate) fn config(conn: &mut Conn, name: &str) -> String {
     conn.cmd(&format!("CONFIG GET {name}")).items().get(1).unwrap_or_else(|| panic!("no directive {name}")).text()
 }
 
 /// Polls `condition` until it holds, and panics with `what` after `WAIT_TIMEOUT`.
 #[track_caller]
-pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, condition: impl FnMut() -> bool) {
     wait_up_to(WAIT_TIMEOUT, what, condition);
 }
 
 #[track_caller]
-pub fn wait_up_to(bound: Duration, what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_up_to(bound: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < bound, "gave up after {bound:?} waiting until {what}");
@@ -64,14 +64,14 @@ pub fn wait_up_to(bound: Duration, what: &str, mut condition: impl FnMut() -> bo
 
 /// A small seeded generator (SplitMix64), so that a failing run can be repeated from its printed seed.
 #[derive(Clone, Debug)]
-pub struct Rng(u64);
+pub(crate) struct Rng(u64);
 
 impl Rng {
-    pub fn new(seed: u64) -> Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
         Rng(seed)
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -80,30 +80,30 @@ impl Rng {
     }
 
     /// A number below `bound`, which must not be zero.
-    pub fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         (self.next() % bound as u64) as usize
     }
 
-    pub fn between(&mut self, low: i64, high: i64) -> i64 {
+    pub(crate) fn between(&mut self, low: i64, high: i64) -> i64 {
         low + self.below((high - low + 1) as usize) as i64
     }
 
-    pub fn chance(&mut self, one_in: usize) -> bool {
+    pub(crate) fn chance(&mut self, one_in: usize) -> bool {
         self.below(one_in) == 0
     }
 
-    pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+    pub(crate) fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.below(from.len())]
     }
 
-    pub fn bytes(&mut self, len: usize) -> Vec<u8> {
+    pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
         (0..len).map(|_| self.next() as u8).collect()
     }
 }
 
 /// Returns the seed for a randomised test: `BASALT_TEST_SEED`, or else the clock. Prints it, so that a failure can be
 /// repeated.
-pub fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     let seed = match std::env::var("BASALT_TEST_SEED") {
         Ok(text) => text.parse().expect("BASALT_TEST_SEED must be a number"),
         Err(_) => std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64,
@@ -113,7 +113,7 @@ pub fn seed() -> u64 {
 }
 
 /// The hash slot of a key, as the cluster specification defines it.
-pub fn slot_of(key: &[u8]) -> u16 {
+pub(crate) fn slot_of(key: &[u8]) -> u16 {
     let tag = key
         .iter()
         .position(|&b| b == b'{')
@@ -133,29 +133,29 @@ pub fn slot_of(key: &[u8]) -> u16 {
 }
 
 /// Returns the shard that owns a key on a node with `shards` shards.
-pub fn shard_of(key: &[u8], shards: usize) -> usize {
+pub(crate) fn shard_of(key: &[u8], shards: usize) -> usize {
     (slot_of(key) as usize * shards) >> 14
 }
 
 /// The value of a field of INFO.
-pub fn info_field(conn: &mut Conn, field: &str) -> Option<String> {
+pub(crate) fn info_field(conn: &mut Conn, field: &str) -> Option<String> {
     let info = conn.cmd("INFO everything").text();
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned))
 }
 
 #[track_caller]
-pub fn info_number(conn: &mut Conn, field: &str) -> u64 {
+pub(crate) fn info_number(conn: &mut Conn, field: &str) -> u64 {
     let text = info_field(conn, field).unwrap_or_else(|| panic!("INFO has no {field}"));
     text.trim().parse().unwrap_or_else(|_| panic!("INFO {field} is {text:?}"))
 }
 
 /// One field of one line of CLIENT LIST.
-pub fn line_field<'a>(line: &'a str, field: &str) -> Option<&'a str> {
+pub(crate) fn line_field<'a>(line: &'a str, field: &str) -> Option<&'a str> {
     line.split_whitespace().find_map(|pair| pair.strip_prefix(field)?.strip_prefix('='))
 }
 
 /// Returns the machine's available memory in bytes, for tests that need a lot.
-pub fn available_memory() -> u64 {
+pub(crate) fn available_memory() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let kib =
         text.lines().find_map(|l| l.strip_prefix("MemAvailable:")?.trim().strip_suffix("kB")?.trim().parse().ok());
@@ -163,7 +163,7 @@ pub fn available_memory() -> u64 {
 }
 
 /// Raises the open-file limit as far as allowed, and returns the resulting limit.
-pub fn raise_open_files(wanted: u64) -> u64 {
+pub(crate) fn raise_open_files(wanted: u64) -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: both calls read or write only the struct given.
     unsafe {
@@ -180,6 +180,6 @@ pub fn raise_open_files(wanted: u64) -> u64 {
 }
 
 /// Whether a program is on PATH.
-pub fn on_path(program: &str) -> bool {
+pub(crate) fn on_path(program: &str) -> bool {
     std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(program).is_file()))
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Basalt with this many shards.
     Basalt(usize),
     Redis,
@@ -33,7 +33,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("repl-timeout", "3"),
 ];
 
-pub struct Node {
+pub(crate) struct Node {
     /// May be changed between `kill` and `restart`. The other kind of server then uses the same files.
     pub kind: Kind,
     pub port: u16,
@@ -59,7 +59,7 @@ fn config(kind: Kind, flavour: Flavour, port: u16, dir: &TempDir, directives: &[
 }
 
 impl Kind {
-    pub fn launch(self) -> Launch {
+    pub(crate) fn launch(self) -> Launch {
         match self {
             Kind::Basalt(_) => Launch::basalt(),
             Kind::Redis => Launch::redis(),
@@ -76,12 +76,12 @@ impl Kind {
 
 impl Node {
     #[track_caller]
-    pub fn start(kind: Kind, directives: &[(&str, &str)]) -> Node {
+    pub(crate) fn start(kind: Kind, directives: &[(&str, &str)]) -> Node {
         Node::start_on(free_port(), kind, directives)
     }
 
     #[track_caller]
-    pub fn start_on(port: u16, kind: Kind, directives: &[(&str, &str)]) -> Node {
+    pub(crate) fn start_on(port: u16, kind: Kind, directives: &[(&str, &str)]) -> Node {
         let launch = kind.launch();
         let dir = launch.shared_dir();
         let file = dir.path().join("node.conf");
@@ -95,7 +95,7 @@ impl Node {
 
     /// Starts a Sentinel with these lines in its configuration file.
     #[track_caller]
-    pub fn start_sentinel(kind: Kind, lines: &str) -> Node {
+    pub(crate) fn start_sentinel(kind: Kind, lines: &str) -> Node {
         let (port, dir) = (free_port(), Arc::new(TempDir::new()));
         let file = dir.path().join("sentinel.conf");
         let text = format!("port {port}\ndir {}\nbind 127.0.0.1\nprotected-mode no\n{lines}\n", dir.path().display());
@@ -106,13 +106,13 @@ impl Node {
         node
     }
 
-    pub fn write_file(&self, text: &str) {
+    pub(crate) fn write_file(&self, text: &str) {
         fs::write(&self.file, text).unwrap_or_else(|e| panic!("writing {}: {e}", self.file.display()));
     }
 
     /// Restarts a stopped node from its current configuration file.
     #[track_caller]
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.server = None;
         if self.kind == Kind::Redis {
             self.wait_for_free_ports();
@@ -137,16 +137,16 @@ impl Node {
     }
 
     #[track_caller]
-    pub fn server(&self) -> &Server {
+    pub(crate) fn server(&self) -> &Server {
         self.server.as_ref().expect("a node that was not killed")
     }
 
     #[track_caller]
-    pub fn conn(&self) -> Conn {
+    pub(crate) fn conn(&self) -> Conn {
         self.try_conn().unwrap_or_else(|e| panic!("connecting to port {}: {e}", self.port))
     }
 
-    pub fn try_conn(&self) -> io::Result<Conn> {
+    pub(crate) fn try_conn(&self) -> io::Result<Conn> {
         let mut conn = Conn::try_open(&format!("127.0.0.1:{}", self.port))?;
         if let Some(password) = &self.password {
             conn.send(&["AUTH", password])?;
@@ -156,20 +156,20 @@ impl Node {
     }
 
     /// Returns INFO, or an error if the node does not answer within five seconds.
-    pub fn try_info(&self) -> io::Result<Info> {
+    pub(crate) fn try_info(&self) -> io::Result<Info> {
         let mut conn = self.try_conn()?;
         conn.set_timeout(Duration::from_secs(5));
         Info::from(&mut conn)
     }
 
     /// SIGKILL; returns when the process is gone.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.server = None;
     }
 
     /// SIGTERM; returns when the process has ended.
     #[track_caller]
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         if let Some(mut server) = self.server.take() {
             server.stop();
         }
@@ -178,42 +178,42 @@ impl Node {
     /// Sends SIGSTOP, so the node keeps its sockets but stops responding. Returns once all its threads have stopped,
     /// which needs one of them to be scheduled.
     #[track_caller]
-    pub fn pause(&self) {
+    pub(crate) fn pause(&self) {
         let server = self.server();
         server.signal(libc::SIGSTOP);
         super::wait_until("it stands still", || super::proc::is_stopped(server.pid()));
     }
 
-    pub fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.server().signal(libc::SIGCONT);
     }
 
     #[track_caller]
-    pub fn assert_healthy(&mut self) {
+    pub(crate) fn assert_healthy(&mut self) {
         self.server.as_mut().expect("a node that was not killed").assert_healthy();
     }
 
     /// Returns whether this is really Basalt, and not a redis-server standing in for it.
-    pub fn is_basalt(&self) -> bool {
+    pub(crate) fn is_basalt(&self) -> bool {
         self.server().flavour == Flavour::Basalt
     }
 
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.dir.path().join("server.log")).unwrap_or_default()
     }
 
-    pub fn config_file(&self) -> String {
+    pub(crate) fn config_file(&self) -> String {
         fs::read_to_string(&self.file).unwrap_or_else(|e| panic!("reading {}: {e}", self.file.display()))
     }
 
     /// The names of the files in the node's directory.
-    pub fn files(&self) -> Vec<String> {
+    pub(crate) fn files(&self) -> Vec<String> {
         let entries = fs::read_dir(self.dir.path()).into_iter().flatten().flatten();
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     }
 
     #[track_caller]
-    pub fn info(&self) -> Info {
+    pub(crate) fn info(&self) -> Info {
         // Sentinel disconnects a node's clients when it changes the node's role, so retry.
         for _ in 0..10 {
             match self.try_info() {
@@ -226,17 +226,17 @@ impl Node {
 
     /// Sends REPLICAOF for a local port, which belongs to a node or to a proxy.
     #[track_caller]
-    pub fn replicate(&self, port: u16) {
+    pub(crate) fn replicate(&self, port: u16) {
         assert_eq!(self.conn().cmd(&format!("REPLICAOF 127.0.0.1 {port}")).text(), "OK");
     }
 
     #[track_caller]
-    pub fn promote(&self) {
+    pub(crate) fn promote(&self) {
         assert_eq!(self.conn().cmd("REPLICAOF NO ONE").text(), "OK");
     }
 
     #[track_caller]
-    pub fn set(&self, directive: &str, value: &str) {
+    pub(crate) fn set(&self, directive: &str, value: &str) {
         let reply = self.conn().argv(&["CONFIG", "SET", directive, value]);
         assert_eq!(reply.text(), "OK", "CONFIG SET {directive} {value}");
     }
@@ -244,17 +244,17 @@ impl Node {
 
 /// The fields of INFO at one moment.
 #[derive(Clone, Debug)]
-pub struct Info(HashMap<String, String>);
+pub(crate) struct Info(HashMap<String, String>);
 
 impl Info {
     /// Fetches INFO from a port. Fails if there is no answer within five seconds.
-    pub fn of(port: u16) -> io::Result<Info> {
+    pub(crate) fn of(port: u16) -> io::Result<Info> {
         let mut conn = Conn::try_open(&format!("127.0.0.1:{port}"))?;
         conn.set_timeout(Duration::from_secs(5));
         Info::from(&mut conn)
     }
 
-    pub fn from(conn: &mut Conn) -> io::Result<Info> {
+    pub(crate) fn from(conn: &mut Conn) -> io::Result<Info> {
         conn.send(&["INFO"])?;
         let reply = conn.read()?;
         let (Reply::Bulk(_) | Reply::Verbatim(_)) = reply else {
@@ -266,30 +266,30 @@ impl Info {
     }
 
     #[track_caller]
-    pub fn text(&self, field: &str) -> &str {
+    pub(crate) fn text(&self, field: &str) -> &str {
         self.0.get(field).unwrap_or_else(|| panic!("INFO has no {field}"))
     }
 
-    pub fn has(&self, field: &str) -> bool {
+    pub(crate) fn has(&self, field: &str) -> bool {
         self.0.contains_key(field)
     }
 
     #[track_caller]
-    pub fn number(&self, field: &str) -> i64 {
+    pub(crate) fn number(&self, field: &str) -> i64 {
         let text = self.text(field);
         text.parse().unwrap_or_else(|_| panic!("INFO {field} is {text:?}"))
     }
 
-    pub fn is_replica(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.text("role") == "slave"
     }
 
-    pub fn link_up(&self) -> bool {
+    pub(crate) fn link_up(&self) -> bool {
         self.is_replica() && self.text("master_link_status") == "up"
     }
 
     /// Returns the replication offset: applied on a replica, written on a primary.
-    pub fn offset(&self) -> i64 {
+    pub(crate) fn offset(&self) -> i64 {
         self.number(if self.is_replica() { "slave_repl_offset" } else { "master_repl_offset" })
     }
 }

@@ -4,12 +4,12 @@ use std::fs;
 use std::time::Duration;
 
 /// Resident bytes.
-pub fn rss(pid: u32) -> u64 {
+pub(crate) fn rss(pid: u32) -> u64 {
     status_field(&format!("/proc/{pid}/status"), "VmRSS:").unwrap_or(0) * 1024
 }
 
 /// Peak resident bytes.
-pub fn peak_rss(pid: u32) -> u64 {
+pub(crate) fn peak_rss(pid: u32) -> u64 {
     status_field(&format!("/proc/{pid}/status"), "VmHWM:").unwrap_or(0) * 1024
 }
 
@@ -19,7 +19,7 @@ fn status_field(path: &str, field: &str) -> Option<u64> {
 }
 
 /// Whether all threads of a process are stopped.
-pub fn is_stopped(pid: u32) -> bool {
+pub(crate) fn is_stopped(pid: u32) -> bool {
     tasks(pid).all(|dir| {
         let stat = fs::read_to_string(format!("{dir}/stat")).unwrap_or_default();
         // The state follows the name in parentheses, which may contain any character.
@@ -29,7 +29,7 @@ pub fn is_stopped(pid: u32) -> bool {
 
 /// CPU time that a process has used so far, summed over its threads.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cpu {
+pub(crate) struct Cpu {
     /// Total CPU time, with nanosecond resolution if the kernel provides it, otherwise in clock ticks.
     pub total: Duration,
     /// User time. Its resolution of 10 ms is enough for a ratio over several seconds.
@@ -38,7 +38,7 @@ pub struct Cpu {
 }
 
 impl Cpu {
-    pub fn since(self, earlier: Cpu) -> Cpu {
+    pub(crate) fn since(self, earlier: Cpu) -> Cpu {
         Cpu {
             total: self.total.saturating_sub(earlier.total),
             user: self.user.saturating_sub(earlier.user),
@@ -47,7 +47,7 @@ impl Cpu {
     }
 }
 
-pub fn cpu(pid: u32) -> Cpu {
+pub(crate) fn cpu(pid: u32) -> Cpu {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The second field is the name in parentheses, which may contain any character. The numbers follow it.
     let numbers: Vec<u64> = match stat.rfind(')') {
@@ -63,7 +63,7 @@ pub fn cpu(pid: u32) -> Cpu {
 }
 
 /// Returns the CPU time of the threads whose names start with `named`.
-pub fn cpu_of_threads(pid: u32, named: &str) -> Duration {
+pub(crate) fn cpu_of_threads(pid: u32, named: &str) -> Duration {
     let is_named = |dir: &String| fs::read_to_string(format!("{dir}/comm")).is_ok_and(|name| name.starts_with(named));
     tasks(pid).filter(is_named).filter_map(|dir| on_cpu(&dir)).sum()
 }
@@ -74,12 +74,12 @@ fn on_cpu(task: &str) -> Option<Duration> {
 }
 
 /// Returns the number of voluntary context switches.
-pub fn voluntary_switches(pid: u32) -> u64 {
+pub(crate) fn voluntary_switches(pid: u32) -> u64 {
     tasks(pid).filter_map(|dir| status_field(&format!("{dir}/status"), "voluntary_ctxt_switches:")).sum()
 }
 
 /// Sets a child process's soft limit on open files.
-pub fn limit_open_files(pid: u32, to: u64) {
+pub(crate) fn limit_open_files(pid: u32, to: u64) {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: fills and reads a live local.
     let done = unsafe {
@@ -90,7 +90,7 @@ pub fn limit_open_files(pid: u32, to: u64) {
     assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
 }
 
-pub fn threads(pid: u32) -> usize {
+pub(crate) fn threads(pid: u32) -> usize {
     tasks(pid).count()
 }
 
@@ -99,7 +99,7 @@ fn tasks(pid: u32) -> impl Iterator<Item = String> {
     entries.into_iter().flatten().flatten().map(|entry| entry.path().to_string_lossy().into_owned())
 }
 
-pub fn alive(pid: u32) -> bool {
+pub(crate) fn alive(pid: u32) -> bool {
     // A zombie has ended; it only waits for its parent.
     fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|stat| stat.rfind(')').is_some_and(|at| !stat[at + 1..].trim_start().starts_with('Z')))

@@ -5,24 +5,24 @@ use std::time::Duration;
 
 /// Timeout that covers several elections, Sentinel's ten-second wait for an old primary, and thirty seconds of tilt
 /// mode after a stall.
-pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A `down-after-milliseconds` so long that no node is marked down, however busy the machine is.
-pub const NEVER_DOWN_MS: u32 = 600_000;
+pub(crate) const NEVER_DOWN_MS: u32 = 600_000;
 
-pub struct Sentinels(pub Vec<Node>);
+pub(crate) struct Sentinels(pub Vec<Node>);
 
 impl Sentinels {
     /// Starts three Redis Sentinels for a primary whose replicas are already attached.
     #[track_caller]
-    pub fn over(primary: &Node, replicas: &[&Node], down_after_ms: u32) -> Sentinels {
+    pub(crate) fn over(primary: &Node, replicas: &[&Node], down_after_ms: u32) -> Sentinels {
         let lines = format!("sentinel down-after-milliseconds group {down_after_ms}");
         Sentinels::of([Kind::Redis; 3], primary, replicas, &lines)
     }
 
     /// Starts three Sentinels of the given kinds, with extra configuration lines.
     #[track_caller]
-    pub fn of(kinds: [Kind; 3], primary: &Node, replicas: &[&Node], lines: &str) -> Sentinels {
+    pub(crate) fn of(kinds: [Kind; 3], primary: &Node, replicas: &[&Node], lines: &str) -> Sentinels {
         let mut text = format!("sentinel monitor group 127.0.0.1 {} 2\n", primary.port);
         text += "sentinel failover-timeout group 6000\nsentinel parallel-syncs group 2\n";
         text += lines;
@@ -36,7 +36,7 @@ impl Sentinels {
 
     /// Waits until all of them see these replicas of this primary with their links up.
     #[track_caller]
-    pub fn wait_for(&self, primary: &Node, replicas: &[&Node]) {
+    pub(crate) fn wait_for(&self, primary: &Node, replicas: &[&Node]) {
         wait_up_to(FAILOVER_TIMEOUT, "the Sentinels see the replicas", || {
             self.0.iter().all(|sentinel| replicas.iter().all(|node| sees_replica(sentinel, node, primary.port)))
         });
@@ -44,14 +44,14 @@ impl Sentinels {
 
     /// Waits until all of them name this node as the primary.
     #[track_caller]
-    pub fn wait_for_primary(&self, node: &Node) {
+    pub(crate) fn wait_for_primary(&self, node: &Node) {
         wait_up_to(FAILOVER_TIMEOUT, "the Sentinels agree", || {
             self.0.iter().all(|sentinel| primary_port(sentinel) == node.port)
         });
     }
 
     #[track_caller]
-    pub fn set_down_after(&self, ms: u32) {
+    pub(crate) fn set_down_after(&self, ms: u32) {
         for sentinel in &self.0 {
             sentinel.conn().ok(&format!("SENTINEL SET group down-after-milliseconds {ms}"));
         }
@@ -59,7 +59,7 @@ impl Sentinels {
 
     /// Retries SENTINEL FAILOVER until it is accepted.
     #[track_caller]
-    pub fn fail_over(&self) {
+    pub(crate) fn fail_over(&self) {
         let begun = || self.0[0].conn().cmd("SENTINEL FAILOVER group").text() == "OK";
         wait_up_to(FAILOVER_TIMEOUT, "a failover is begun", begun);
     }
@@ -67,20 +67,20 @@ impl Sentinels {
 
 /// Returns the port of the node that a Sentinel currently reports as the primary.
 #[track_caller]
-pub fn primary_port(sentinel: &Node) -> u16 {
+pub(crate) fn primary_port(sentinel: &Node) -> u16 {
     let address = sentinel.conn().cmd("SENTINEL GET-MASTER-ADDR-BY-NAME group").items();
     address[1].text().parse().expect("a port")
 }
 
 /// Returns one field of SENTINEL MASTER.
 #[track_caller]
-pub fn field(sentinel: &Node, name: &str) -> String {
+pub(crate) fn field(sentinel: &Node, name: &str) -> String {
     let reply = sentinel.conn().cmd("SENTINEL MASTER group");
     reply.get(name).unwrap_or_else(|| panic!("SENTINEL MASTER has no {name}")).text()
 }
 
 #[track_caller]
-pub fn number(sentinel: &Node, name: &str) -> i64 {
+pub(crate) fn number(sentinel: &Node, name: &str) -> i64 {
     field(sentinel, name).parse().expect("a number")
 }
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// The program that a binary really is, even if it stands in for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flavour {
+pub(crate) enum Flavour {
     Basalt,
     Redis,
 }
@@ -35,7 +35,7 @@ const PORT_STRIDE: u32 = 20;
 
 /// Returns a free port that is followed by further free ports. No other test process gets it while this one lives, and
 /// this process reuses it only after all other ports.
-pub fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     static CLAIMS: Mutex<BTreeMap<u16, UnixListener>> = Mutex::new(BTreeMap::new());
     for _ in 0..PORTS / PORT_STRIDE {
@@ -55,7 +55,7 @@ pub fn free_port() -> u16 {
     panic!("no free port between {FIRST_PORT} and {}", FIRST_PORT + PORTS);
 }
 
-pub fn basalt_binary() -> PathBuf {
+pub(crate) fn basalt_binary() -> PathBuf {
     std::env::var_os("BASALT_TEST_SERVER").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_basalt")), PathBuf::from)
 }
 
@@ -77,10 +77,10 @@ fn flavour_of(binary: &Path) -> Flavour {
 }
 
 /// A temporary directory that is removed on drop.
-pub struct TempDir(PathBuf);
+pub(crate) struct TempDir(PathBuf);
 
 impl TempDir {
-    pub fn new() -> TempDir {
+    pub(crate) fn new() -> TempDir {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("basalt-test-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let path = std::env::temp_dir().join(name);
@@ -88,7 +88,7 @@ impl TempDir {
         TempDir(path)
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 }
@@ -102,7 +102,7 @@ impl Drop for TempDir {
 
 /// A builder for a server's command line. Use `start` for a server that must come up, and `run` for one that should
 /// exit.
-pub struct Launch {
+pub(crate) struct Launch {
     binary: PathBuf,
     port: u16,
     /// A configuration file, or `-`, which comes before the options.
@@ -119,21 +119,21 @@ pub struct Launch {
 }
 
 impl Launch {
-    pub fn basalt() -> Launch {
+    pub(crate) fn basalt() -> Launch {
         Launch::of(basalt_binary())
     }
 
-    pub fn redis() -> Launch {
+    pub(crate) fn redis() -> Launch {
         Launch::of(redis_binary())
     }
 
     /// Launches redis-sentinel, which takes only a configuration file.
-    pub fn sentinel() -> Launch {
+    pub(crate) fn sentinel() -> Launch {
         let binary = std::env::var_os("REDIS_SENTINEL").map_or_else(|| PathBuf::from("redis-sentinel"), PathBuf::from);
         Launch::of(binary).bare()
     }
 
-    pub fn of(binary: PathBuf) -> Launch {
+    pub(crate) fn of(binary: PathBuf) -> Launch {
         Launch {
             binary,
             port: free_port(),
@@ -148,19 +148,19 @@ impl Launch {
         }
     }
 
-    pub fn args<A: AsRef<str>>(mut self, args: &[A]) -> Launch {
+    pub(crate) fn args<A: AsRef<str>>(mut self, args: &[A]) -> Launch {
         self.args.extend(args.iter().map(|a| a.as_ref().to_owned()));
         self
     }
 
-    pub fn port(mut self, port: u16) -> Launch {
+    pub(crate) fn port(mut self, port: u16) -> Launch {
         self.port = port;
         self
     }
 
     /// Writes a configuration file into the server's directory and passes it first. `{dir}` and `{port}` stand for the
     /// server's.
-    pub fn config(mut self, name: &str, text: &str) -> Launch {
+    pub(crate) fn config(mut self, name: &str, text: &str) -> Launch {
         let path = self.dir.path().join(name);
         fs::write(&path, self.fill_in(text)).unwrap_or_else(|e| panic!("writing {}: {e}", path.display()));
         self.file.get_or_insert_with(|| path.to_string_lossy().into_owned());
@@ -168,32 +168,32 @@ impl Launch {
     }
 
     /// Reuses the directory of an earlier run, and passes a configuration file from it first.
-    pub fn again(mut self, dir: &Arc<TempDir>, file: &Path) -> Launch {
+    pub(crate) fn again(mut self, dir: &Arc<TempDir>, file: &Path) -> Launch {
         self.dir = Arc::clone(dir);
         self.file = Some(file.to_string_lossy().into_owned());
         self
     }
 
     /// Passes `-` first and this text as standard input.
-    pub fn config_on_stdin(mut self, text: &str) -> Launch {
+    pub(crate) fn config_on_stdin(mut self, text: &str) -> Launch {
         self.file = Some("-".to_owned());
         self.stdin = Some(self.fill_in(text).into_bytes());
         self
     }
 
-    pub fn with_unix_socket(mut self) -> Launch {
+    pub(crate) fn with_unix_socket(mut self) -> Launch {
         self.unix_socket = true;
         self
     }
 
     /// Leaves out the harness's own options (port, bind, dir, save), for tests of the configuration itself.
-    pub fn bare(mut self) -> Launch {
+    pub(crate) fn bare(mut self) -> Launch {
         self.defaults = false;
         self
     }
 
     /// Runs `f` in the child before exec, for example to set limits. It must be async-signal-safe.
-    pub fn prepare(mut self, f: fn() -> std::io::Result<()>) -> Launch {
+    pub(crate) fn prepare(mut self, f: fn() -> std::io::Result<()>) -> Launch {
         self.prepare = Some(f);
         self
     }
@@ -202,16 +202,16 @@ impl Launch {
         text.replace("{dir}", &self.dir.path().to_string_lossy()).replace("{port}", &self.port.to_string())
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
     /// Returns the directory, for reuse with `again`.
-    pub fn shared_dir(&self) -> Arc<TempDir> {
+    pub(crate) fn shared_dir(&self) -> Arc<TempDir> {
         Arc::clone(&self.dir)
     }
 
-    pub fn flavour(&self) -> Flavour {
+    pub(crate) fn flavour(&self) -> Flavour {
         flavour_of(&self.binary)
     }
 
@@ -260,13 +260,13 @@ impl Launch {
     }
 
     /// Runs the server through a wrapper that execs it, such as `ip netns exec`.
-    pub fn through(mut self, words: &[&str]) -> Launch {
+    pub(crate) fn through(mut self, words: &[&str]) -> Launch {
         self.through = words.iter().map(|&word| word.to_owned()).collect();
         self
     }
 
     /// Starts the process and appends its output to `server.log` in its directory.
-    pub fn spawn(self) -> Server {
+    pub(crate) fn spawn(self) -> Server {
         let log = self.dir.path().join("server.log");
         let out = File::options().create(true).append(true).open(&log);
         let out = out.unwrap_or_else(|e| panic!("creating {}: {e}", log.display()));
@@ -282,7 +282,7 @@ impl Launch {
 
     /// Starts the process and waits until it answers.
     #[track_caller]
-    pub fn start(self) -> Server {
+    pub(crate) fn start(self) -> Server {
         let mut server = self.spawn();
         server.wait_for_pong();
         server
@@ -290,14 +290,14 @@ impl Launch {
 
     /// Runs a process that is expected to exit. Returns its status and output.
     #[track_caller]
-    pub fn run(self) -> (ExitStatus, String) {
+    pub(crate) fn run(self) -> (ExitStatus, String) {
         let mut server = self.spawn();
         let status = server.wait_for_end();
         (status, server.log())
     }
 }
 
-pub struct Server {
+pub(crate) struct Server {
     pub flavour: Flavour,
     pub port: u16,
     child: Child,
@@ -308,17 +308,17 @@ pub struct Server {
 
 impl Server {
     #[track_caller]
-    pub fn basalt(args: &[&str]) -> Server {
+    pub(crate) fn basalt(args: &[&str]) -> Server {
         Launch::basalt().args(args).start()
     }
 
     #[track_caller]
-    pub fn redis(args: &[&str]) -> Server {
+    pub(crate) fn redis(args: &[&str]) -> Server {
         Launch::redis().args(args).start()
     }
 
     /// Returns whether this is really Basalt. If not, reports that the Basalt-only test `what` is skipped.
-    pub fn is_basalt_or_skip(&self, what: &str) -> bool {
+    pub(crate) fn is_basalt_or_skip(&self, what: &str) -> bool {
         if self.flavour == Flavour::Redis {
             super::skip(&format!("{what} is Basalt's own, and a redis-server plays Basalt here"));
         }
@@ -353,7 +353,7 @@ impl Server {
 
     /// Waits until the process has ended by itself.
     #[track_caller]
-    pub fn wait_for_end(&mut self) -> ExitStatus {
+    pub(crate) fn wait_for_end(&mut self) -> ExitStatus {
         let start = Instant::now();
         loop {
             if let Some(status) = self.poll_end() {
@@ -365,58 +365,58 @@ impl Server {
     }
 
     #[track_caller]
-    pub fn conn(&self) -> Conn {
+    pub(crate) fn conn(&self) -> Conn {
         Conn::open(self.port)
     }
 
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub fn running(&mut self) -> bool {
+    pub(crate) fn running(&mut self) -> bool {
         self.poll_end().is_none()
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    pub fn unix_socket(&self) -> PathBuf {
+    pub(crate) fn unix_socket(&self) -> PathBuf {
         self.dir.path().join("server.sock")
     }
 
     /// Returns everything that the process has written to standard output and standard error.
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    pub fn rss(&self) -> u64 {
+    pub(crate) fn rss(&self) -> u64 {
         proc::rss(self.pid())
     }
 
-    pub fn peak_rss(&self) -> u64 {
+    pub(crate) fn peak_rss(&self) -> u64 {
         proc::peak_rss(self.pid())
     }
 
-    pub fn cpu(&self) -> proc::Cpu {
+    pub(crate) fn cpu(&self) -> proc::Cpu {
         proc::cpu(self.pid())
     }
 
-    pub fn signal(&self, signal: libc::c_int) {
+    pub(crate) fn signal(&self, signal: libc::c_int) {
         // SAFETY: kill only takes numbers; the child has not been reaped while `self.child` is unwaited.
         unsafe { libc::kill(self.pid() as libc::pid_t, signal) };
     }
 
     /// Sends SIGTERM and returns the exit status.
     #[track_caller]
-    pub fn stop(&mut self) -> ExitStatus {
+    pub(crate) fn stop(&mut self) -> ExitStatus {
         self.signal(libc::SIGTERM);
         self.wait_for_end()
     }
 
     /// Asserts that the server is still running and answering.
     #[track_caller]
-    pub fn assert_healthy(&mut self) {
+    pub(crate) fn assert_healthy(&mut self) {
         if let Some(status) = self.poll_end() {
             panic!("the server ended with {status}\n{}", self.log());
         }
@@ -442,7 +442,7 @@ impl Drop for Server {
 }
 
 /// Sends raw bytes on a fresh connection and returns all that comes back until the server closes.
-pub fn exchange(port: u16, bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn exchange(port: u16, bytes: &[u8]) -> Vec<u8> {
     let mut conn = Conn::open(port);
     match conn.send_raw(bytes) {
         Err(e) if !conn::is_gone(&e) => panic!("sending: {e}"),

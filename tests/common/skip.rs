@@ -7,12 +7,12 @@ use std::io::{self, Write};
 use std::thread;
 
 /// Reports that the current test checks nothing here. The caller then returns, and the test does not count as passed.
-pub fn skip(reason: &str) {
+pub(crate) fn skip(reason: &str) {
     report("skipped", reason);
 }
 
 /// Reports that the current test leaves out some of its checks here. It still counts as passed.
-pub fn skip_part(reason: &str) {
+pub(crate) fn skip_part(reason: &str) {
     report("partly skipped", reason);
 }
 

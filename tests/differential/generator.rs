@@ -4,14 +4,14 @@ use crate::common::Rng;
 use crate::common::conn::Reply;
 use std::collections::VecDeque;
 
-pub type Args = Vec<Vec<u8>>;
+pub(crate) type Args = Vec<Vec<u8>>;
 
 /// Number of keys of each kind. It is small, so that commands hit existing values of every type.
 const KEYS: usize = 14;
 /// On average, one in this many keys has the common hash tag.
 const TAGGED_ONE_IN: usize = 3;
 
-pub struct Gen {
+pub(crate) struct Gen {
     pub rng: Rng,
     /// The queued remaining steps of a sequence.
     pub next: VecDeque<Step>,
@@ -24,11 +24,11 @@ pub struct Gen {
 }
 
 impl Gen {
-    pub fn new(rng: Rng, payloads: Vec<Vec<u8>>, now_ms: i64) -> Gen {
+    pub(crate) fn new(rng: Rng, payloads: Vec<Vec<u8>>, now_ms: i64) -> Gen {
         Gen { rng, next: VecDeque::new(), focus: None, payloads, now_ms }
     }
 
-    pub fn key(&mut self) -> Vec<u8> {
+    pub(crate) fn key(&mut self) -> Vec<u8> {
         if let Some(key) = &self.focus
             && self.rng.chance(2)
         {
@@ -52,15 +52,15 @@ impl Gen {
     }
 
     /// Returns keys for one command. They may or may not share a hash tag or a shard.
-    pub fn keys(&mut self, count: usize) -> Args {
+    pub(crate) fn keys(&mut self, count: usize) -> Args {
         (0..count).map(|_| self.key()).collect()
     }
 
-    pub fn count(&mut self, most: usize) -> usize {
+    pub(crate) fn count(&mut self, most: usize) -> usize {
         1 + self.rng.below(most)
     }
 
-    pub fn value(&mut self) -> Vec<u8> {
+    pub(crate) fn value(&mut self) -> Vec<u8> {
         match self.rng.below(16) {
             0 => Vec::new(),
             1 | 2 => self.int(),
@@ -89,13 +89,13 @@ impl Gen {
     }
 
     /// A short value, for commands whose cost grows with length.
-    pub fn short_value(&mut self) -> Vec<u8> {
+    pub(crate) fn short_value(&mut self) -> Vec<u8> {
         let mut value = self.value();
         value.truncate(64);
         value
     }
 
-    pub fn word(&mut self) -> &'static str {
+    pub(crate) fn word(&mut self) -> &'static str {
         self.rng.pick(&[
             "foobar",
             "abc",
@@ -114,7 +114,7 @@ impl Gen {
     }
 
     /// Returns a decimal integer, often at a limit, and sometimes in a form that Redis rejects.
-    pub fn int(&mut self) -> Vec<u8> {
+    pub(crate) fn int(&mut self) -> Vec<u8> {
         const EDGES: [&str; 26] = [
             "0",
             "1",
@@ -150,11 +150,11 @@ impl Gen {
         }
     }
 
-    pub fn small_int(&mut self) -> Vec<u8> {
+    pub(crate) fn small_int(&mut self) -> Vec<u8> {
         self.rng.between(-10, 30).to_string().into_bytes()
     }
 
-    pub fn float(&mut self) -> Vec<u8> {
+    pub(crate) fn float(&mut self) -> Vec<u8> {
         const EDGES: [&str; 24] = [
             "0",
             "-0",
@@ -189,7 +189,7 @@ impl Gen {
     }
 
     /// Returns a TTL, in the given unit, that has either already passed or outlasts the run.
-    pub fn ttl(&mut self, unit_ms: i64) -> Vec<u8> {
+    pub(crate) fn ttl(&mut self, unit_ms: i64) -> Vec<u8> {
         match self.rng.below(12) {
             0 => self.int_for_time(),
             1 => self.rng.between(-5, 0).to_string().into_bytes(),
@@ -199,7 +199,7 @@ impl Gen {
     }
 
     /// Returns a timestamp, in the given unit, that is long past or far ahead.
-    pub fn time(&mut self, unit_ms: i64) -> Vec<u8> {
+    pub(crate) fn time(&mut self, unit_ms: i64) -> Vec<u8> {
         match self.rng.below(10) {
             0 => self.int_for_time(),
             1 => self.rng.between(1, 1_000_000).to_string().into_bytes(),
@@ -226,12 +226,12 @@ impl Gen {
     }
 
     /// Returns the word unchanged or, at random, in lower case.
-    pub fn spelled(&mut self, word: &str) -> Vec<u8> {
+    pub(crate) fn spelled(&mut self, word: &str) -> Vec<u8> {
         let lower = self.rng.chance(3);
         if lower { word.to_ascii_lowercase().into_bytes() } else { word.as_bytes().to_vec() }
     }
 
-    pub fn pattern(&mut self) -> Vec<u8> {
+    pub(crate) fn pattern(&mut self) -> Vec<u8> {
         const PATTERNS: [&str; 14] = [
             "*",
             "key:*",
@@ -252,7 +252,7 @@ impl Gen {
     }
 
     /// Occasionally mutates a well-formed command by adding, removing or replacing an argument.
-    pub fn maybe_mutate(&mut self, args: &mut Args) {
+    pub(crate) fn maybe_mutate(&mut self, args: &mut Args) {
         // These are never mutated. A shortened COMMAND lists all of a server's commands. A HELLO that fails on its last
         // argument has already named the connection in Redis 7.0. SPOP without a count takes a random member. A scan
         // without its options stops at an arbitrary point.
@@ -271,18 +271,18 @@ impl Gen {
 }
 
 /// Splits a command line into arguments.
-pub fn words(line: &str) -> Args {
+pub(crate) fn words(line: &str) -> Args {
     line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-pub fn with(mut args: Args, more: impl IntoIterator<Item = Vec<u8>>) -> Args {
+pub(crate) fn with(mut args: Args, more: impl IntoIterator<Item = Vec<u8>>) -> Args {
     args.extend(more);
     args
 }
 
 /// How the two servers' replies to a command are compared.
 #[derive(Clone, Copy)]
-pub enum Compare {
+pub(crate) enum Compare {
     /// Byte for byte.
     Exact,
     /// Integers that depend on the clock may differ by this much; anything else is exact.
@@ -298,12 +298,12 @@ pub enum Compare {
 }
 
 /// An intended difference, recognised by its command and both replies.
-pub struct KnownDifference {
+pub(crate) struct KnownDifference {
     pub reason: &'static str,
     pub matches: fn(args: &[Vec<u8>], redis: &Reply, basalt: &Reply) -> bool,
 }
 
-pub enum Step {
+pub(crate) enum Step {
     /// One command, one reply.
     Command(Args, Compare),
     /// A full SCAN iteration with these options. The sets of keys must be equal.
@@ -320,24 +320,24 @@ pub enum Step {
     Raw(Vec<u8>),
 }
 
-pub struct Rule {
+pub(crate) struct Rule {
     pub weight: usize,
     pub make: fn(&mut Gen) -> Args,
     pub compare: Compare,
 }
 
-pub const fn rule(weight: usize, make: fn(&mut Gen) -> Args) -> Rule {
+pub(crate) const fn rule(weight: usize, make: fn(&mut Gen) -> Args) -> Rule {
     Rule { weight, make, compare: Compare::Exact }
 }
 
-pub const fn rule_with(weight: usize, compare: Compare, make: fn(&mut Gen) -> Args) -> Rule {
+pub(crate) const fn rule_with(weight: usize, compare: Compare, make: fn(&mut Gen) -> Args) -> Rule {
     Rule { weight, make, compare }
 }
 
 /// A generator of special steps, used for one in `n` steps: `(n, generator)`.
 type Special = (usize, fn(&mut Gen) -> Step);
 
-pub struct Family {
+pub(crate) struct Family {
     pub name: &'static str,
     pub rules: &'static [Rule],
     /// Steps that are more than a single command.
@@ -349,7 +349,7 @@ pub struct Family {
 }
 
 impl Family {
-    pub fn step(&self, make: &mut Gen) -> Step {
+    pub(crate) fn step(&self, make: &mut Gen) -> Step {
         if let Some(step) = make.next.pop_front() {
             return step;
         }
@@ -363,7 +363,7 @@ impl Family {
     }
 
     /// Generates a command from a randomly chosen rule.
-    pub fn command(&self, make: &mut Gen) -> (Args, Compare) {
+    pub(crate) fn command(&self, make: &mut Gen) -> (Args, Compare) {
         let total: usize = self.rules.iter().map(|r| r.weight).sum();
         let mut at = make.rng.below(total);
         let rule = self.rules.iter().find(|rule| {

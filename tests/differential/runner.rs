@@ -97,7 +97,7 @@ struct Mismatch {
     what: String,
 }
 
-pub fn run(family: &Family, shards: usize) {
+pub(crate) fn run(family: &Family, shards: usize) {
     let commands = match std::env::var("BASALT_DIFF_COMMANDS") {
         Ok(text) => text.parse().expect("BASALT_DIFF_COMMANDS must be a number"),
         Err(_) => DEFAULT_COMMANDS,

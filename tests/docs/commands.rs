@@ -58,7 +58,7 @@ fn cell(commands: &Commands<'_>) -> String {
     shown.collect::<Vec<_>>().join(", ")
 }
 
-pub fn markdown() -> String {
+pub(crate) fn markdown() -> String {
     let own: Vec<(&str, String)> = compatibility().map(|(group, name, _)| (group.name(), name)).collect();
     let is_own = |name: &str| own.iter().any(|(_, own)| own == name);
     let mut text = "| group | supported | missing |\n|---|---|---|\n".to_owned();

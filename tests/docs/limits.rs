@@ -44,7 +44,7 @@ impl Table {
 }
 
 /// Returns the limits that a node's users can reach, as one section per topic.
-pub fn of_a_node() -> String {
+pub(crate) fn of_a_node() -> String {
     let sections = [
         ("Connections", connections()),
         ("Requests", requests()),
@@ -266,7 +266,7 @@ fn users_and_logs() -> Table {
 }
 
 /// Returns the table of resources that the runtime reserves per executor.
-pub fn of_the_runtime() -> String {
+pub(crate) fn of_the_runtime() -> String {
     const NO_SLEEP: &str = "The next tick follows without a sleep.";
     let table = Table::new()
         .row(

@@ -122,7 +122,7 @@ impl Writer {
     }
 }
 
-pub fn rounds() -> usize {
+pub(crate) fn rounds() -> usize {
     let text = std::env::var("BASALT_CRASH_ROUNDS").unwrap_or_else(|_| "4".to_owned());
     text.parse().expect("BASALT_CRASH_ROUNDS must be a number")
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 type Contents = BTreeMap<(usize, String), String>;
 
 /// Returns all data. Keys that would expire before they can be compared are deleted first.
-pub fn contents(node: &Node) -> Contents {
+pub(crate) fn contents(node: &Node) -> Contents {
     const SOON_MS: i64 = 100_000;
     let (mut conn, mut all) = (node.conn(), Contents::new());
     for db in 0..4 {
@@ -40,7 +40,7 @@ pub fn contents(node: &Node) -> Contents {
 }
 
 #[track_caller]
-pub fn assert_same(now: &Contents, before: &Contents, what: &str) {
+pub(crate) fn assert_same(now: &Contents, before: &Contents, what: &str) {
     let differs = |key: &&(usize, String)| now.get(*key) != before.get(*key);
     if let Some(key) = now.keys().chain(before.keys()).find(differs) {
         panic!("{what}: {key:?} is {:?}, and was {:?}", now.get(key), before.get(key));
@@ -48,7 +48,7 @@ pub fn assert_same(now: &Contents, before: &Contents, what: &str) {
 }
 
 /// Restarts the node as another kind of server, on the same files.
-pub fn restart_as(node: &mut Node, kind: Kind) {
+pub(crate) fn restart_as(node: &mut Node, kind: Kind) {
     let mut text: String = node
         .config_file()
         .lines()

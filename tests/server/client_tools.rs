@@ -144,7 +144,7 @@ fn mass_insertion_through_a_pipe() {
 }
 
 /// Opens a pseudo-terminal. redis-cli shows hints only on a terminal.
-pub fn terminal() -> (File, OwnedFd) {
+pub(crate) fn terminal() -> (File, OwnedFd) {
     let (mut ours, mut theirs) = (0, 0);
     let size = libc::winsize { ws_row: 25, ws_col: 120, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: both descriptors are written by the call, the unused pointers may be null, `size` lives through it.

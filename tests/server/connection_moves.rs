@@ -17,7 +17,7 @@ fn start(driver: &str) -> Server {
 }
 
 /// Moves connections around while `work` runs. It uses one connection, opened before `work` starts.
-pub fn while_shuffling(server: &Server, work: impl FnOnce() + Send) {
+pub(crate) fn while_shuffling(server: &Server, work: impl FnOnce() + Send) {
     let mut shuffler = server.conn();
     shuffler.ok("PING");
     scope(|scope| {
@@ -46,7 +46,7 @@ fn across_moves(conn: &mut Conn, mut step: impl FnMut(&mut Conn)) {
 }
 
 /// Sends fragmented pipelines with muted commands, multi-shard commands, a transaction and a large value.
-pub fn run_pipelines(conn: &mut Conn, name: &str) {
+pub(crate) fn run_pipelines(conn: &mut Conn, name: &str) {
     let mut rng = Rng::new(seed());
     let value = rng.bytes(300_000);
     let keys: Vec<_> = (0..20).map(|key| format!("{name}:{key}")).collect();

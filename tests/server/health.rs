@@ -8,7 +8,7 @@ use crate::common::server::basalt_binary;
 use crate::common::{Kind, Launch, Node, Server, WAIT_TIMEOUT, free_port, wait_until};
 
 /// Runs `--healthcheck`. Returns the reason if it fails.
-pub fn check(port: u16, words: &str) -> Result<(), String> {
+pub(crate) fn check(port: u16, words: &str) -> Result<(), String> {
     let mut command = Command::new(basalt_binary());
     command.args(["--healthcheck", "-p", &port.to_string()]).args(words.split_whitespace()).env_remove("REDISCLI_AUTH");
     let output = command.output().expect("the binary runs");

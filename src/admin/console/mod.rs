@@ -14,14 +14,14 @@ use super::sample::Sampler;
 use super::sample::frame::{Frame, Panel, Point, Row, Stat, Topic};
 
 /// The page's Content-Security-Policy.
-pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 /// The maximum number of samplers. Beyond it, the least recently active user loses their history.
 const MAX_USERS: usize = 16;
 
 /// Returns the content type and body of the static file at `path`.
-pub fn asset(path: &str) -> Option<(&'static str, &'static str)> {
+pub(super) fn asset(path: &str) -> Option<(&'static str, &'static str)> {
     match path {
         "/" => Some(("text/html; charset=utf-8", include_str!("console.html"))),
         "/console.css" => Some(("text/css; charset=utf-8", include_str!("console.css"))),
@@ -33,14 +33,14 @@ pub fn asset(path: &str) -> Option<(&'static str, &'static str)> {
 type SharedSampler = Arc<Mutex<Sampler>>;
 
 #[derive(Default)]
-pub struct Console {
+pub(super) struct Console {
     /// One sampler per user, most recently used first.
     samplers: Mutex<VecDeque<(Vec<u8>, SharedSampler)>>,
 }
 
 impl Console {
     /// Returns the body of `/console.json`. `client` must be logged in as `user`.
-    pub fn json(&self, user: &[u8], client: &mut Client) -> io::Result<String> {
+    pub(super) fn json(&self, user: &[u8], client: &mut Client) -> io::Result<String> {
         let sampler = self.sampler_of(user);
         let mut sampler = sampler.lock().unwrap_or_else(PoisonError::into_inner);
         let mut body = to_json(sampler.sample(client)?);

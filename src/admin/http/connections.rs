@@ -15,10 +15,10 @@ use socket2::Socket;
 
 /// The maximum number of open connections, each with its own thread. It is enough for several scrapers and viewers,
 /// whose requests take milliseconds.
-pub const MAX_CONNECTIONS: usize = 32;
+pub(super) const MAX_CONNECTIONS: usize = 32;
 
 #[derive(Default)]
-pub struct Connections {
+pub(super) struct Connections {
     /// The open connections, oldest first.
     open: Mutex<Vec<Entry>>,
     closed: Condvar,
@@ -31,14 +31,14 @@ struct Entry {
 }
 
 /// A connection's slot in the set of open connections. Dropping it frees the slot.
-pub struct Slot {
+pub(super) struct Slot {
     connections: Arc<Connections>,
     pub socket: Arc<Socket>,
 }
 
 impl Connections {
     /// Registers a connection, blocking until a slot is free.
-    pub fn admit(self: &Arc<Self>, socket: Socket, peer: IpAddr) -> Slot {
+    pub(super) fn admit(self: &Arc<Self>, socket: Socket, peer: IpAddr) -> Slot {
         let mut open = self.lock();
         while open.len() >= MAX_CONNECTIONS {
             let anonymous = || open.iter().filter(|entry| !entry.authenticated);
@@ -60,7 +60,7 @@ impl Connections {
 }
 
 impl Slot {
-    pub fn set_authenticated(&self) {
+    pub(super) fn set_authenticated(&self) {
         if let Some(own) = self.connections.lock().iter_mut().find(|entry| Arc::ptr_eq(&entry.socket, &self.socket)) {
             own.authenticated = true;
         }
@@ -75,13 +75,13 @@ impl Drop for Slot {
 }
 
 /// A blocking socket on which all I/O fails after a deadline, however slowly the peer sends its bytes.
-pub struct DeadlineSocket {
+pub(super) struct DeadlineSocket {
     socket: Arc<Socket>,
     deadline: Instant,
 }
 
 impl DeadlineSocket {
-    pub fn new(socket: Arc<Socket>, timeout: Duration) -> DeadlineSocket {
+    pub(super) fn new(socket: Arc<Socket>, timeout: Duration) -> DeadlineSocket {
         DeadlineSocket { socket, deadline: Instant::now() + timeout }
     }
 

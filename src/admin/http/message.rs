@@ -14,15 +14,15 @@ use crate::acl::DEFAULT_USER;
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 const MAX_HEADERS: usize = 64;
 
-pub const OK: &str = "200 OK";
+pub(super) const OK: &str = "200 OK";
 const BAD_REQUEST: &str = "400 Bad Request";
-pub const UNAUTHORIZED: &str = "401 Unauthorized";
-pub const NOT_FOUND: &str = "404 Not Found";
-pub const METHOD_NOT_ALLOWED: &str = "405 Method Not Allowed";
+pub(super) const UNAUTHORIZED: &str = "401 Unauthorized";
+pub(super) const NOT_FOUND: &str = "404 Not Found";
+pub(super) const METHOD_NOT_ALLOWED: &str = "405 Method Not Allowed";
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
-pub const UNAVAILABLE: &str = "503 Service Unavailable";
+pub(super) const UNAVAILABLE: &str = "503 Service Unavailable";
 
-pub struct Request {
+pub(super) struct Request {
     pub method: String,
     /// The path, without the query string.
     pub path: String,
@@ -31,14 +31,14 @@ pub struct Request {
     pub credentials: Option<Credentials>,
 }
 
-pub struct Credentials {
+pub(super) struct Credentials {
     user: Vec<u8>,
     pub password: Vec<u8>,
 }
 
 impl Request {
     /// Reads a request. The inner error is the response to send for an invalid request.
-    pub fn read(stream: &mut impl Read) -> io::Result<Result<Request, Response>> {
+    pub(super) fn read(stream: &mut impl Read) -> io::Result<Result<Request, Response>> {
         let mut head = vec![0; MAX_HEAD_BYTES];
         let mut filled = 0;
         while filled < head.len() {
@@ -59,7 +59,7 @@ impl Request {
     }
 
     /// Returns the user named in the credentials, or the default user.
-    pub fn user(&self) -> &[u8] {
+    pub(super) fn user(&self) -> &[u8] {
         match &self.credentials {
             Some(Credentials { user, .. }) if !user.is_empty() => user,
             _ => DEFAULT_USER.as_bytes(),
@@ -98,7 +98,7 @@ fn is_dns_name(host: &str) -> bool {
     !name.is_some_and(|name| name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok())
 }
 
-pub struct Response {
+pub(super) struct Response {
     status: &'static str,
     headers: Vec<(&'static str, &'static str)>,
     body: Cow<'static, str>,
@@ -106,7 +106,7 @@ pub struct Response {
 
 impl Response {
     /// Creates a response with no body and only the headers that `status` requires.
-    pub fn bare(status: &'static str) -> Response {
+    pub(super) fn bare(status: &'static str) -> Response {
         let headers = match status {
             UNAUTHORIZED => vec![("WWW-Authenticate", "Basic realm=\"restricted\", charset=\"UTF-8\"")],
             METHOD_NOT_ALLOWED => vec![("Allow", "GET, HEAD")],
@@ -115,7 +115,11 @@ impl Response {
         Response { status, headers, body: Cow::Borrowed("") }
     }
 
-    pub fn new(status: &'static str, content_type: &'static str, body: impl Into<Cow<'static, str>>) -> Response {
+    pub(super) fn new(
+        status: &'static str,
+        content_type: &'static str,
+        body: impl Into<Cow<'static, str>>,
+    ) -> Response {
         let headers = vec![
             ("Content-Type", content_type),
             ("Cache-Control", "no-store"),
@@ -125,13 +129,13 @@ impl Response {
         Response { status, headers, body: body.into() }
     }
 
-    pub fn with_header(mut self, name: &'static str, value: &'static str) -> Response {
+    pub(super) fn with_header(mut self, name: &'static str, value: &'static str) -> Response {
         self.headers.push((name, value));
         self
     }
 
     /// Sends this as the response to a request with `method`.
-    pub fn send(&self, stream: &mut impl Write, method: &str) -> io::Result<()> {
+    pub(super) fn send(&self, stream: &mut impl Write, method: &str) -> io::Result<()> {
         let mut bytes = Vec::new();
         write!(bytes, "HTTP/1.1 {}\r\n", self.status)?;
         for (name, value) in &self.headers {

@@ -29,7 +29,7 @@ use connections::{Connections, DeadlineSocket, MAX_CONNECTIONS, Slot};
 use message::{Credentials, METHOD_NOT_ALLOWED, NOT_FOUND, OK, Request, Response, UNAUTHORIZED, UNAVAILABLE};
 
 /// The file descriptors that all connections can use. Each connection has a socket and a socket pair.
-pub const MAX_FILES: u64 = 3 * MAX_CONNECTIONS as u64;
+pub(crate) const MAX_FILES: u64 = 3 * MAX_CONNECTIONS as u64;
 /// The maximum lifetime of a connection, from accept to close. It equals Prometheus's default scrape timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for all of the node's replies to one request. It is shorter than `REQUEST_TIMEOUT`, so that a failure
@@ -41,7 +41,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 const METRICS_PATH: &str = "/metrics";
 
 /// Starts the listener threads, which run until the process exits.
-pub fn start(listeners: impl IntoIterator<Item = OwnedFd>, node: &Arc<InProcess>) -> io::Result<()> {
+pub(crate) fn start(listeners: impl IntoIterator<Item = OwnedFd>, node: &Arc<InProcess>) -> io::Result<()> {
     let connections = Arc::new(Connections::default());
     let console = Arc::new(Console::default());
     for listener in listeners {

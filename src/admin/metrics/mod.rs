@@ -17,7 +17,7 @@ use crate::resp::reply::Reply;
 use table::{Key, LabelFields, Metric};
 use text::{Exposition, Family, Kind, Labels};
 
-pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The number of buckets in `basalt_command_duration_seconds`: powers of two from a microsecond to a second.
 const DURATION_BUCKETS: usize = 21;
@@ -25,7 +25,7 @@ const DURATION_BUCKETS: usize = 21;
 type Fields<'a> = HashMap<&'a str, &'a str>;
 
 /// Collects all metrics. Fails only if the connection fails.
-pub fn scrape(client: &mut Client) -> io::Result<String> {
+pub(super) fn scrape(client: &mut Client) -> io::Result<String> {
     let started = Instant::now();
     let mut scrape = Scrape { client, out: Exposition::default(), succeeded: BTreeMap::new() };
     let info = scrape.query("info", &["everything"])?.map(Info::of).transpose()?.unwrap_or_default();

@@ -3,7 +3,7 @@
 
 use super::text::Kind;
 
-pub struct Metric {
+pub(super) struct Metric {
     pub field: &'static str,
     pub name: &'static str,
     pub kind: Kind,
@@ -30,10 +30,10 @@ impl Metric {
 }
 
 /// Pairs of a label name and the field that supplies its value.
-pub type LabelFields = &'static [(&'static str, &'static str)];
+pub(super) type LabelFields = &'static [(&'static str, &'static str)];
 
 /// Lines of INFO of the form `<prefix><key>:field=value,...`.
-pub struct Lines {
+pub(super) struct Lines {
     pub prefix: &'static str,
     pub key: Key,
     pub labels: LabelFields,
@@ -41,14 +41,14 @@ pub struct Lines {
 }
 
 /// How the name of an INFO line becomes a label: not at all, or as the named label, with or without the line's prefix.
-pub enum Key {
+pub(super) enum Key {
     None,
     WithoutPrefix(&'static str),
     WithPrefix(&'static str),
 }
 
 /// Plain fields of INFO.
-pub const INFO: &[Metric] = &[
+pub(super) const INFO: &[Metric] = &[
     // Server
     gauge("uptime_in_seconds", "redis_uptime_in_seconds"),
     gauge("process_id", "redis_process_id"),
@@ -214,16 +214,16 @@ pub const INFO: &[Metric] = &[
 ];
 
 /// Fields of a replica's INFO, with the labels [`PRIMARY`].
-pub const LINK: &[Metric] = &[
+pub(super) const LINK: &[Metric] = &[
     gauge("master_link_status", "redis_master_link_up"),
     gauge("master_last_io_seconds_ago", "redis_master_last_io_seconds_ago"),
     gauge("master_sync_in_progress", "redis_master_sync_in_progress"),
     gauge("slave_repl_offset", "redis_slave_repl_offset"),
 ];
-pub const PRIMARY: LabelFields = &[("master_host", "master_host"), ("master_port", "master_port")];
+pub(super) const PRIMARY: LabelFields = &[("master_host", "master_host"), ("master_port", "master_port")];
 
 /// Metrics with the constant value 1 that carry INFO fields as labels. Each is emitted if its first field is present.
-pub const IDENTITIES: &[(&str, LabelFields)] = &[
+pub(super) const IDENTITIES: &[(&str, LabelFields)] = &[
     (
         "redis_instance_info",
         &[
@@ -246,7 +246,7 @@ pub const IDENTITIES: &[(&str, LabelFields)] = &[
     ("basalt_build_info", &[("version", "basalt_version"), ("io_driver", "io_driver")]),
 ];
 
-pub const LINES: &[Lines] = &[
+pub(super) const LINES: &[Lines] = &[
     Lines {
         prefix: "db",
         key: Key::WithPrefix("db"),
@@ -339,13 +339,13 @@ pub const LINES: &[Lines] = &[
 ];
 
 /// CLUSTER INFO fields with special metric names. Any other `cluster_*` field becomes the gauge `redis_cluster_*`.
-pub const CLUSTER: &[Metric] = &[
+pub(super) const CLUSTER: &[Metric] = &[
     counter("cluster_stats_messages_sent", "redis_cluster_messages_sent_total"),
     counter("cluster_stats_messages_received", "redis_cluster_messages_received_total"),
 ];
 
 /// Fields of SENTINEL MASTERS.
-pub const SENTINEL: &[Metric] = &[
+pub(super) const SENTINEL: &[Metric] = &[
     gauge("quorum", "redis_sentinel_master_setting_ckquorum"),
     gauge("failover-timeout", "redis_sentinel_master_setting_failover_timeout"),
     gauge("parallel-syncs", "redis_sentinel_master_setting_parallel_syncs"),

@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     Counter,
     Gauge,
     Histogram,
     Summary,
 }
 
-pub type Labels<'a> = [(&'a str, &'a str)];
+pub(super) type Labels<'a> = [(&'a str, &'a str)];
 
 #[derive(Default)]
-pub struct Exposition(BTreeMap<String, Family>);
+pub(super) struct Exposition(BTreeMap<String, Family>);
 
-pub struct Family {
+pub(super) struct Family {
     name: String,
     text: String,
     series: HashSet<String>,
@@ -25,7 +25,7 @@ pub struct Family {
 impl Exposition {
     /// Returns the family called `name`, creating it if needed. `name` and `help` are not escaped, because they never
     /// come from a client.
-    pub fn family(&mut self, kind: Kind, name: &str, help: &str) -> &mut Family {
+    pub(super) fn family(&mut self, kind: Kind, name: &str, help: &str) -> &mut Family {
         let kind = match kind {
             Kind::Counter => "counter",
             Kind::Gauge => "gauge",
@@ -40,11 +40,11 @@ impl Exposition {
         self.0.entry(name.to_owned()).or_insert_with(new)
     }
 
-    pub fn gauge(&mut self, name: &str, help: &str, labels: &Labels<'_>, value: f64) {
+    pub(super) fn gauge(&mut self, name: &str, help: &str, labels: &Labels<'_>, value: f64) {
         self.family(Kind::Gauge, name, help).sample("", labels, value);
     }
 
-    pub fn into_text(self) -> String {
+    pub(super) fn into_text(self) -> String {
         self.0.into_values().map(|family| family.text).collect()
     }
 }
@@ -54,7 +54,7 @@ impl Family {
     ///
     /// The format forbids duplicate series, so the first sample wins. Duplicates occur when replicas announce the same
     /// address, or when different error names look the same in INFO.
-    pub fn sample(&mut self, suffix: &str, labels: &Labels<'_>, value: f64) {
+    pub(super) fn sample(&mut self, suffix: &str, labels: &Labels<'_>, value: f64) {
         let mut text = [&self.name, suffix].concat();
         for (index, (label, content)) in labels.iter().enumerate() {
             text.extend([if index == 0 { "{" } else { "," }, label, "=\""]);

@@ -10,7 +10,7 @@ use super::{Client, Failure, Fields, InfoSnapshot, MAX_ROWS, bulk, query};
 const MAX_LISTED_CLIENTS: f64 = 1500.0;
 
 #[derive(Default)]
-pub struct Clients {
+pub(super) struct Clients {
     /// The total command count per client ID, as of `unix_seconds`.
     commands: BTreeMap<u64, f64>,
     unix_seconds: f64,

@@ -7,7 +7,7 @@ use std::fmt::Write;
 const MAX_TEXT_BYTES: usize = 120;
 
 #[derive(Clone, Default)]
-pub struct Frame {
+pub(crate) struct Frame {
     /// Role, port, version, uptime.
     pub summary: Vec<String>,
     pub stats: Vec<Stat>,
@@ -19,14 +19,14 @@ pub struct Frame {
 }
 
 #[derive(Clone)]
-pub struct Stat {
+pub(crate) struct Stat {
     pub label: &'static str,
     pub value: String,
     pub detail: String,
 }
 
 #[derive(Clone, Copy)]
-pub struct Point {
+pub(crate) struct Point {
     /// The time of the sample on the node's clock.
     pub unix_ms: u64,
     pub operations: f64,
@@ -35,7 +35,7 @@ pub struct Point {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Topic {
+pub(crate) enum Topic {
     Shards,
     Replication,
     HotKeys,
@@ -46,7 +46,7 @@ pub enum Topic {
 }
 
 impl Topic {
-    pub fn title(self) -> &'static str {
+    pub(crate) fn title(self) -> &'static str {
         match self {
             Topic::Shards => "Cores",
             Topic::Replication => "Replication",
@@ -59,7 +59,7 @@ impl Topic {
     }
 
     /// Returns the column headings. The first column holds a name of any length; the others are short.
-    pub fn columns(self) -> &'static [&'static str] {
+    pub(crate) fn columns(self) -> &'static [&'static str] {
         match self {
             Topic::Shards => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
             Topic::Replication => &["Node", "State", "Lag", "Last seen"],
@@ -73,20 +73,20 @@ impl Topic {
 }
 
 #[derive(Clone, Default)]
-pub struct Panel {
+pub(crate) struct Panel {
     /// A caption for the rows, or the reason why there are none.
     pub note: String,
     pub rows: Vec<Row>,
 }
 
 impl Panel {
-    pub fn with_note(note: impl Into<String>) -> Panel {
+    pub(crate) fn with_note(note: impl Into<String>) -> Panel {
         Panel { note: note.into(), rows: Vec::new() }
     }
 }
 
 #[derive(Clone, Default)]
-pub struct Row {
+pub(crate) struct Row {
     pub cells: Vec<String>,
     /// The length of a bar, from 0 to 1.
     pub bar: Option<f64>,
@@ -96,22 +96,22 @@ pub struct Row {
 }
 
 impl Row {
-    pub fn new<const N: usize>(cells: [String; N]) -> Row {
+    pub(crate) fn new<const N: usize>(cells: [String; N]) -> Row {
         Row { cells: cells.into(), ..Row::default() }
     }
 
-    pub fn with_bar(self, part: f64, whole: f64) -> Row {
+    pub(crate) fn with_bar(self, part: f64, whole: f64) -> Row {
         Row { bar: Some(share(part, whole)), ..self }
     }
 }
 
-pub fn share(part: f64, whole: f64) -> f64 {
+pub(crate) fn share(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { (part / whole).clamp(0.0, 1.0) } else { 0.0 }
 }
 
 /// Escapes every byte that is not printable ASCII as `\xNN`. The result has no terminal escape sequences or
 /// bidirectional controls, and each character is one column wide.
-pub fn printable(text: impl AsRef<[u8]>) -> String {
+pub(crate) fn printable(text: impl AsRef<[u8]>) -> String {
     let mut shown = String::new();
     for &byte in text.as_ref() {
         match byte {
@@ -123,23 +123,23 @@ pub fn printable(text: impl AsRef<[u8]>) -> String {
     shown
 }
 
-pub fn count(number: f64) -> String {
+pub(crate) fn count(number: f64) -> String {
     scaled(number, 1000.0, &["", " k", " M", " G"])
 }
 
-pub fn bytes(number: f64) -> String {
+pub(crate) fn bytes(number: f64) -> String {
     scaled(number, 1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
-pub fn microseconds(number: f64) -> String {
+pub(crate) fn microseconds(number: f64) -> String {
     scaled(number, 1000.0, &[" µs", " ms", " s"])
 }
 
-pub fn percent(share: f64) -> String {
+pub(crate) fn percent(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }
 
-pub fn age(seconds: f64) -> String {
+pub(crate) fn age(seconds: f64) -> String {
     match seconds as u64 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7200 => format!("{} min", seconds / 60),

@@ -17,7 +17,7 @@ const FRESH_SECONDS: f64 = 9.0;
 const SAMPLED_COMMANDS: f64 = 5000.0;
 
 #[derive(Default)]
-pub struct HotKeySampler {
+pub(super) struct HotKeySampler {
     /// The key panel and the slot panel, or `None` until the first result.
     panels: Option<[Panel; 2]>,
     /// Whether the panels are up to date until the next scheduled run.

@@ -23,7 +23,7 @@ const EXCLUDED_COMMANDS: [&str; 10] = [
 type Buckets = BTreeMap<u64, f64>;
 
 #[derive(Default)]
-pub struct Latency {
+pub(super) struct Latency {
     before: Option<Buckets>,
 }
 

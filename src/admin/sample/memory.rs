@@ -23,7 +23,7 @@ struct Usage {
 }
 
 #[derive(Default)]
-pub struct Memory {
+pub(super) struct Memory {
     database: u32,
     cursor: u64,
     /// The usage per type of each page, newest first.

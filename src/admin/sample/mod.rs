@@ -7,7 +7,7 @@
 //! - All text from the node passes through [`frame::printable`].
 
 mod clients;
-pub mod frame;
+pub(super) mod frame;
 mod hot;
 mod latency;
 mod memory;
@@ -35,7 +35,7 @@ const MAX_MISSED_SAMPLES: u32 = 15;
 const SLOW_REFRESH_SAMPLES: u64 = 5;
 
 #[derive(Default)]
-pub struct Sampler {
+pub(super) struct Sampler {
     frame: Frame,
     taken: Option<Instant>,
     samples: u64,
@@ -50,14 +50,14 @@ pub struct Sampler {
 
 impl Sampler {
     /// Returns the time to wait between samples.
-    pub fn interval(&self) -> Duration {
+    pub(super) fn interval(&self) -> Duration {
         let shards = self.before.as_ref().map_or(0, |reading| reading.shards().count());
         Duration::from_secs(shards.div_ceil(SHARDS_PER_SECOND).max(1) as u64)
     }
 
     /// Returns the current frame, querying the node if the interval has passed. Rates appear from the second sample.
     /// After an error the connection is unusable, but the sampler can continue with a new one.
-    pub fn sample(&mut self, client: &mut Client) -> io::Result<&Frame> {
+    pub(super) fn sample(&mut self, client: &mut Client) -> io::Result<&Frame> {
         match self.taken.map(|taken| taken.elapsed()) {
             Some(age) if age < self.interval() => return Ok(&self.frame),
             Some(age) if age > self.interval() * MAX_MISSED_SAMPLES => *self = Sampler::default(),

@@ -12,22 +12,22 @@ const SILENT_SECONDS: f64 = 3.0;
 const UNKNOWN: &str = "–";
 
 /// One reply to INFO. Missing fields read as empty or zero.
-pub struct InfoSnapshot(BTreeMap<String, String>);
+pub(super) struct InfoSnapshot(BTreeMap<String, String>);
 
 impl InfoSnapshot {
-    pub fn of(info: &Info) -> InfoSnapshot {
+    pub(super) fn of(info: &Info) -> InfoSnapshot {
         InfoSnapshot(info.fields().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    pub fn text(&self, name: &str) -> &str {
+    pub(super) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    pub fn number(&self, name: &str) -> f64 {
+    pub(super) fn number(&self, name: &str) -> f64 {
         self.text(name).parse().unwrap_or_default()
     }
 
-    pub fn unix_seconds(&self) -> f64 {
+    pub(super) fn unix_seconds(&self) -> f64 {
         self.number("server_time_usec") / 1e6
     }
 
@@ -35,7 +35,7 @@ impl InfoSnapshot {
         self.numbered("shard")
     }
 
-    pub fn shard_of(&self, slot: u16) -> String {
+    pub(super) fn shard_of(&self, slot: u16) -> String {
         let owner = |run: &str| {
             let (slots, shard) = run.split_once('=')?;
             (slot <= slots.rsplit('-').next()?.parse().ok()?).then(|| shard.to_owned())
@@ -44,13 +44,13 @@ impl InfoSnapshot {
     }
 
     /// Iterates over the databases, giving the index and key count of each.
-    pub fn databases(&self) -> impl Iterator<Item = (u32, f64)> {
+    pub(super) fn databases(&self) -> impl Iterator<Item = (u32, f64)> {
         let index = |name: &str| name.strip_prefix("db")?.parse().ok();
         self.0.iter().filter_map(move |(name, line)| Some((index(name)?, Fields(line, ',').number("keys"))))
     }
 
     /// Returns the increase of a counter per second.
-    pub fn rate(&self, before: Option<&InfoSnapshot>, name: &str) -> Option<f64> {
+    pub(super) fn rate(&self, before: Option<&InfoSnapshot>, name: &str) -> Option<f64> {
         self.per_second(before?, self.number(name) - before?.number(name))
     }
 
@@ -81,11 +81,11 @@ impl InfoSnapshot {
     }
 }
 
-pub fn format_or_dash<T>(value: Option<T>, format: impl Fn(T) -> String) -> String {
+pub(super) fn format_or_dash<T>(value: Option<T>, format: impl Fn(T) -> String) -> String {
     value.map_or(UNKNOWN.into(), format)
 }
 
-pub fn summary(now: &InfoSnapshot) -> Vec<String> {
+pub(super) fn summary(now: &InfoSnapshot) -> Vec<String> {
     let facts = [
         format!("{} on port {}", now.role(), now.text("tcp_port")),
         format!("version {}", now.text("basalt_version")),
@@ -95,7 +95,7 @@ pub fn summary(now: &InfoSnapshot) -> Vec<String> {
     facts.map(printable).into()
 }
 
-pub fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_us: Option<[u64; 3]>) -> Vec<Stat> {
+pub(super) fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_us: Option<[u64; 3]>) -> Vec<Stat> {
     let rate = |name| now.rate(before, name);
     let latency = |rank: usize| format_or_dash(latency_us, |bounds| microseconds(bounds[rank] as f64));
     let lookups = rate("keyspace_hits").zip(rate("keyspace_misses")).filter(|(hits, misses)| hits + misses > 0.0);
@@ -131,7 +131,7 @@ pub fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_us: Opti
     ]
 }
 
-pub fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
+pub(super) fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
     let row = |(index, shard): (usize, Fields<'_>)| {
         let rate = |name| now.per_second(before?, shard.number(name) - before?.line("shard", index)?.number(name));
         let load = rate("cpu_usec").map(|used| share(used, 1e6));
@@ -144,7 +144,7 @@ pub fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
 }
 
 /// Builds the replication panel: this node, its primary above and its replicas below. No other node is queried.
-pub fn replication(now: &InfoSnapshot) -> Panel {
+pub(super) fn replication(now: &InfoSnapshot) -> Panel {
     let mut rows = Vec::new();
     let mut unapplied = String::new();
     if now.is_replica() {

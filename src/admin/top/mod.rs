@@ -34,7 +34,7 @@ enum Event {
     Quit,
 }
 
-pub fn command() -> Command {
+pub(super) fn command() -> Command {
     Command::new("top")
         .bin_name("basalt top")
         .about("Shows a node's shards, hot keys, clients, replication, memory and latency. Press q to quit.")
@@ -46,7 +46,7 @@ pub fn command() -> Command {
         )
 }
 
-pub fn run(matches: &ArgMatches) -> io::Result<()> {
+pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let options = Options::of(matches)?;
     let is_interactive = !matches.get_flag("once") && io::stdout().is_terminal() && io::stdin().is_terminal();
     if is_interactive { watch(options) } else { print_once(&options) }

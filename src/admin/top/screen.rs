@@ -16,7 +16,7 @@ const LEVELS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
 /// A text style. Each value is the parameter of the terminal's SGR escape sequence for that style.
 #[derive(Clone, Copy)]
-pub enum Style {
+pub(super) enum Style {
     Plain = 0,
     Bold = 1,
     Faint = 2,
@@ -25,10 +25,10 @@ pub enum Style {
 }
 
 #[derive(Clone, Default)]
-pub struct Line(Vec<(Style, String)>);
+pub(super) struct Line(Vec<(Style, String)>);
 
 impl Line {
-    pub fn of(style: Style, text: impl Into<String>) -> Line {
+    pub(super) fn of(style: Style, text: impl Into<String>) -> Line {
         Line::default().and(style, text)
     }
 
@@ -46,11 +46,11 @@ impl Line {
         self.and(Style::Plain, " ".repeat(width))
     }
 
-    pub fn plain(&self) -> String {
+    pub(super) fn plain(&self) -> String {
         self.0.iter().map(|(_, text)| text.as_str()).collect::<String>().trim_end().to_owned()
     }
 
-    pub fn styled(&self) -> String {
+    pub(super) fn styled(&self) -> String {
         self.0.iter().map(|(style, text)| format!("\x1b[0;{}m{text}", *style as u8)).collect::<Vec<_>>().concat()
     }
 }
@@ -68,7 +68,7 @@ struct Layout {
 
 /// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the rankings shrink first, then
 /// the other tables.
-pub fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
+pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < COMPACT_BELOW_LINES;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];
     lines.extend(stats(&frame.stats, width));

@@ -45,7 +45,7 @@ const FUTILE_REPAIRS: u32 = 4;
 type Key = Box<[u8]>;
 
 /// The keys that a shard is asked to read for the next part.
-pub enum PartRequest {
+pub(crate) enum PartRequest {
     /// The keys from position `from` up to the end of `last_slot` at most.
     Range {
         from: u64,
@@ -58,7 +58,7 @@ pub enum PartRequest {
 }
 
 impl PartRequest {
-    pub fn slot(&self) -> u16 {
+    pub(crate) fn slot(&self) -> u16 {
         match self {
             PartRequest::Range { from, .. } => slot_at(*from),
             PartRequest::Stale { slot, .. } => *slot,
@@ -73,7 +73,7 @@ enum Covered {
 }
 
 /// A piece of the snapshot: some keys of all databases, as they were before journal batch `number`.
-pub struct Part {
+pub(crate) struct Part {
     number: u64,
     hasher: Hasher,
     covered: Covered,
@@ -98,7 +98,7 @@ impl Contents {
 
 impl Part {
     /// Reads a part. The keyspace must own the requested slot, and none of its keys may be checked out for writing.
-    pub fn read(keyspace: &Keyspace, wanted: PartRequest, number: u64) -> Part {
+    pub(crate) fn read(keyspace: &Keyspace, wanted: PartRequest, number: u64) -> Part {
         let mut contents = Contents::default();
         let covered = match wanted {
             PartRequest::Range { from, last_slot } => {
@@ -140,7 +140,7 @@ enum Reading {
     Large(Vec<Frozen>),
 }
 
-pub struct Feed {
+pub(crate) struct Feed {
     slots: SlotSet,
     commands: Arc<Commands>,
     /// The shards' key hasher. `None` before the first part.
@@ -166,7 +166,7 @@ pub struct Feed {
 
 impl Feed {
     /// Creates a feed. The caller must pass it every journal batch from `next_number` on.
-    pub fn new(slots: SlotSet, commands: Arc<Commands>, next_number: u64) -> Feed {
+    pub(crate) fn new(slots: SlotSet, commands: Arc<Commands>, next_number: u64) -> Feed {
         let cursor = slots.iter().next().map(first_position);
         Feed {
             slots,
@@ -186,7 +186,7 @@ impl Feed {
         }
     }
 
-    pub fn take_batch(&mut self, batch: &LogBatch) {
+    pub(crate) fn take_batch(&mut self, batch: &LogBatch) {
         if batch.number >= self.next_number {
             self.held_bytes += batch.bytes.len();
             self.journal.insert(batch.number, batch.clone());
@@ -194,41 +194,41 @@ impl Feed {
     }
 
     /// Accepts the requested part. `None` means that the shard could not read it, so it is requested again.
-    pub fn take_part(&mut self, part: Option<Box<Part>>) {
+    pub(crate) fn take_part(&mut self, part: Option<Box<Part>>) {
         self.reading = part.map_or(Reading::Idle, Reading::Arrived);
     }
 
     /// Emits a SELECT before the next command. Targets differ in which database is selected after SNAPSHOT-EOF.
-    pub fn force_select(&mut self) {
+    pub(crate) fn force_select(&mut self) {
         self.selected = None;
     }
 
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
     /// Returns how many unsent bytes may belong to the snapshot. They do not count against the output limit.
-    pub fn snapshot_allowance(&self) -> usize {
+    pub(crate) fn snapshot_allowance(&self) -> usize {
         WINDOW_BYTES + self.largest_part_bytes
     }
 
     /// Whether every key is synced.
-    pub fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.cursor.is_none() && self.stale.is_empty() && matches!(self.reading, Reading::Idle)
     }
 
     /// Whether the output includes every write before journal batch `number`.
-    pub fn has_reached(&self, number: u64) -> bool {
+    pub(crate) fn has_reached(&self, number: u64) -> bool {
         self.is_synced() && self.next_number >= number
     }
 
-    pub fn needs_pause(&self) -> bool {
+    pub(crate) fn needs_pause(&self) -> bool {
         self.futile_repairs >= FUTILE_REPAIRS
     }
 
     /// Appends everything that is ready to `out`. Returns the next part to request, or the reason why the migration
     /// fails.
-    pub fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<PartRequest>, &'static str> {
+    pub(crate) fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<PartRequest>, &'static str> {
         loop {
             match &mut self.reading {
                 Reading::Asked => return Ok(None),

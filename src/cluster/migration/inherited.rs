@@ -18,7 +18,7 @@ use crate::slots::SlotSet;
 
 /// A record about slots in the replication stream.
 #[derive(Clone, Copy)]
-pub enum Note {
+pub(crate) enum Note {
     /// Lists all slots that are being imported atomically, replacing the previous list.
     Importing,
     /// The primary is removing all keys of these slots.
@@ -39,7 +39,7 @@ impl Note {
     }
 
     /// Returns the message of the PING that carries this note.
-    pub fn message(self, slots: &SlotSet) -> String {
+    pub(crate) fn message(self, slots: &SlotSet) -> String {
         format!("{}{}", self.prefix(), ranges_text(slots))
     }
 
@@ -55,12 +55,12 @@ const MAX_IMPORTS: usize = 1024;
 const NAME_BYTES: usize = 64;
 
 /// Whether a PING or CLUSTER command in a replication stream is a note about slots.
-pub fn is_note(args: &Args<'_>) -> bool {
+pub(crate) fn is_note(args: &Args<'_>) -> bool {
     args.opt(1).is_some_and(|word| Note::parse(word).is_some() || word.eq_ignore_ascii_case(b"syncslots"))
 }
 
 #[derive(Default)]
-pub struct Inherited {
+pub(crate) struct Inherited {
     by_name: BTreeMap<Vec<u8>, SlotSet>,
     /// The slots whose removal has begun and not ended.
     removing: SlotSet,
@@ -68,7 +68,7 @@ pub struct Inherited {
 
 impl Inherited {
     /// Applies a PING note or a CLUSTER SYNCSLOTS command. Most SYNCSLOTS subcommands do not concern a replica.
-    pub fn take_note(&mut self, args: &Args<'_>) {
+    pub(crate) fn take_note(&mut self, args: &Args<'_>) {
         let words_after = |word: &'static str| {
             args.iter_from(0).skip_while(move |arg| !arg.eq_ignore_ascii_case(word.as_bytes())).skip(1)
         };
@@ -103,20 +103,20 @@ impl Inherited {
         }
     }
 
-    pub fn forget_imports(&mut self) {
+    pub(crate) fn forget_imports(&mut self) {
         self.by_name.clear();
     }
 
     /// Returns the slots with an unfinished removal, and forgets them.
-    pub fn take_removals(&mut self) -> SlotSet {
+    pub(crate) fn take_removals(&mut self) -> SlotSet {
         std::mem::take(&mut self.removing)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }
 
-    pub fn slots(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> {
         self.by_name.values().flat_map(SlotSet::iter)
     }
 }

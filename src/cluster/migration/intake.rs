@@ -22,7 +22,7 @@ struct Lane {
     is_busy: bool,
 }
 
-pub struct Intake {
+pub(crate) struct Intake {
     commands: Arc<Commands>,
     slots: SlotSet,
     /// One lane per shard.
@@ -30,12 +30,12 @@ pub struct Intake {
 }
 
 impl Intake {
-    pub fn new(commands: Arc<Commands>, slots: SlotSet, shards: usize) -> Intake {
+    pub(crate) fn new(commands: Arc<Commands>, slots: SlotSet, shards: usize) -> Intake {
         Intake { commands, slots, lanes: (0..shards).map(|_| Lane::default()).collect() }
     }
 
     /// Validates a command and queues it for its shard. The slot map must not change until the intake is idle.
-    pub fn push(&mut self, args: &Args<'_>, origin: Origin, slot_map: &SlotMap) -> Result<(), String> {
+    pub(crate) fn push(&mut self, args: &Args<'_>, origin: Origin, slot_map: &SlotMap) -> Result<(), String> {
         let refuse =
             |why: &str| format!("The source sent the command '{}', {why}", clipped(args.get(0)).escape_ascii());
         let (id, command) = self.commands.resolve(args).map_err(|_| refuse("which is not known in this form"))?;
@@ -56,26 +56,26 @@ impl Intake {
     }
 
     /// Takes the pending batch of each shard that has none in flight.
-    pub fn take_batches(&mut self) -> impl Iterator<Item = (usize, Box<Batch>)> {
+    pub(crate) fn take_batches(&mut self) -> impl Iterator<Item = (usize, Box<Batch>)> {
         let ready = self.lanes.iter_mut().enumerate().filter(|(_, lane)| !lane.is_busy && lane.bytes > 0);
         ready.map(|(shard, lane)| (shard, std::mem::replace(lane, Lane { is_busy: true, ..Lane::default() }).next))
     }
 
     /// Records that a shard has finished its batch.
-    pub fn finish(&mut self, shard: usize) {
+    pub(crate) fn finish(&mut self, shard: usize) {
         self.lanes[shard].is_busy = false;
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.lanes.iter().any(|lane| lane.bytes >= BATCH_BYTES)
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.lanes.iter().any(|lane| lane.is_busy)
     }
 
     /// Whether all queued commands have run.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.lanes.iter().all(|lane| !lane.is_busy && lane.bytes == 0)
     }
 }

@@ -15,8 +15,8 @@ use crate::config::Config;
 use crate::resp::write_command;
 use crate::slots::{SlotSet, Topology};
 
-pub const FLUSHED: &str = "Data was flushed";
-pub const OUT_OF_MEMORY: &str = "Ran out of memory (OOM) during slot import";
+pub(crate) const FLUSHED: &str = "Data was flushed";
+pub(crate) const OUT_OF_MEMORY: &str = "Ran out of memory (OOM) during slot import";
 
 const ACK_INTERVAL_MS: u64 = 1000;
 /// How long the target waits for its replicas to receive the last writes, while the source is paused.
@@ -28,20 +28,20 @@ const MAX_TICK_MS: u64 = 200;
 const REJOIN_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub(crate) enum Direction {
     Export,
     Import,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     Success,
     Cancelled,
     Failed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     // Export phases
     Establishing,
     Snapshotting,
@@ -76,7 +76,7 @@ pub enum Phase {
 
 /// The SYNCSLOTS subcommands sent on an established link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subcommand {
+pub(crate) enum Subcommand {
     Ack,
     Capa,
     SnapshotEof,
@@ -87,13 +87,13 @@ pub enum Subcommand {
 }
 
 impl Subcommand {
-    pub fn parse(text: &[u8]) -> Option<Subcommand> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Subcommand> {
         use Subcommand::*;
         let all = [Ack, Capa, SnapshotEof, RequestPause, Paused, RequestFailover, FailoverGranted];
         all.into_iter().find(|word| text.eq_ignore_ascii_case(word.name().as_bytes()))
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Subcommand::Ack => "ACK",
             Subcommand::Capa => "CAPA",
@@ -105,12 +105,12 @@ impl Subcommand {
         }
     }
 
-    pub fn write(self, out: &mut Vec<u8>) {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
         write_command(out, 3, ["CLUSTER", "SYNCSLOTS", self.name()].into_iter().map(str::as_bytes));
     }
 }
 
-pub enum Input<'a> {
+pub(crate) enum Input<'a> {
     /// ESTABLISH was accepted, by the peer or by this node.
     Established,
     /// A subcommand from the peer, or `None` if it is unknown. All commands before it have run.
@@ -132,7 +132,7 @@ pub enum Input<'a> {
 
 /// A one-time action for the driver. Lasting state, such as the write pause, follows from the phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     Send(Subcommand),
     /// Answer ESTABLISH.
     Accept,
@@ -148,14 +148,14 @@ pub enum Step {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Timeouts {
+pub(crate) struct Timeouts {
     silence_ms: u64,
     pub pause_ms: u64,
     node_ms: u64,
 }
 
 impl Timeouts {
-    pub fn of(config: &Config) -> Timeouts {
+    pub(crate) fn of(config: &Config) -> Timeouts {
         Timeouts {
             silence_ms: u64::from(config.repl_timeout) * 1000,
             pause_ms: config.cluster_manual_failover_timeout,
@@ -169,7 +169,7 @@ impl Timeouts {
     }
 }
 
-pub struct Job {
+pub(crate) struct Job {
     /// The job's name on both nodes.
     pub name: String,
     /// The ID shown by CLUSTER MIGRATION. Equals `name`, unless the target had to answer IMPORT before the source chose
@@ -195,7 +195,7 @@ pub struct Job {
 
 impl Job {
     /// Creates a job. `nodes` holds the IDs of the source and the target.
-    pub fn new(
+    pub(crate) fn new(
         direction: Direction,
         name: String,
         slots: SlotSet,
@@ -228,39 +228,39 @@ impl Job {
         }
     }
 
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         self.phase
     }
 
-    pub fn peer_role(&self) -> &'static str {
+    pub(crate) fn peer_role(&self) -> &'static str {
         if self.direction == Direction::Export { "target" } else { "source" }
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended(_))
     }
 
-    pub fn needs_link(&self) -> bool {
+    pub(crate) fn needs_link(&self) -> bool {
         !matches!(self.phase, Phase::Reclaiming | Phase::CleaningUp(_) | Phase::Ended(_))
     }
 
-    pub fn pauses_writes(&self) -> bool {
+    pub(crate) fn pauses_writes(&self) -> bool {
         self.paused_ms.is_some() && !self.has_ended()
     }
 
     /// Whether this node may hold keys of the job's slots without owning the slots yet.
-    pub fn hides_keys(&self) -> bool {
+    pub(crate) fn hides_keys(&self) -> bool {
         self.direction == Direction::Import && self.phase != Phase::Inviting && !self.has_ended()
     }
 
     /// Whether the job can be cancelled. It cannot while FAILOVER-GRANTED may be in flight, because the source would
     /// stay paused, waiting for a claim.
-    pub fn can_be_cancelled(&self) -> bool {
+    pub(crate) fn can_be_cancelled(&self) -> bool {
         self.can_fail() && self.phase != Phase::AwaitingGrant
     }
 
     /// Whether a planned failover of this node has to wait for the job.
-    pub fn delays(&self, drain: Drain) -> bool {
+    pub(crate) fn delays(&self, drain: Drain) -> bool {
         match drain {
             Drain::HandOvers => {
                 matches!(self.phase, Phase::Granted { .. } | Phase::Reclaiming | Phase::AwaitingGrant | Phase::Claiming)
@@ -273,7 +273,7 @@ impl Job {
         self.needs_link() && !matches!(self.phase, Phase::Granted { .. } | Phase::Claiming)
     }
 
-    pub fn handle(&mut self, input: Input<'_>, now_ms: u64) {
+    pub(crate) fn handle(&mut self, input: Input<'_>, now_ms: u64) {
         let before = std::mem::discriminant(&self.phase);
         match input {
             Input::Established => self.establish(),

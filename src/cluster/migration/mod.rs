@@ -43,11 +43,11 @@ mod feed;
 mod inherited;
 mod intake;
 mod job;
-pub mod requests;
-pub mod status;
+pub(crate) mod requests;
+pub(crate) mod status;
 mod values;
 
-pub use feed::{Feed, Part, PartRequest};
-pub use inherited::{Inherited, Note, is_note};
-pub use intake::Intake;
-pub use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Step, Subcommand, Timeouts};
+pub(crate) use feed::{Feed, Part, PartRequest};
+pub(crate) use inherited::{Inherited, Note, is_note};
+pub(crate) use intake::Intake;
+pub(crate) use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Step, Subcommand, Timeouts};

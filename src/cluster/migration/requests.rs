@@ -14,13 +14,13 @@ use crate::types::numbers::parse_i64;
 const NAME_BYTES: usize = 40;
 
 /// The slots to migrate, and the node on the other side.
-pub struct Move {
+pub(crate) struct Move {
     pub slots: SlotSet,
     pub peer: NodeIndex,
 }
 
 /// Parses `CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`.
-pub fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
+pub(crate) fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
     may_begin(topology)?;
     let (mut moves, mut named, mut at) = (Vec::new(), SlotSet::default(), 2);
     while at < args.len() {
@@ -52,7 +52,7 @@ pub fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) 
 
 /// Parses `CLUSTER SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]`. Returns the job's
 /// name and its slots.
-pub fn establish(
+pub(crate) fn establish(
     args: &Args<'_>,
     topology: &Topology,
     is_importing: impl Fn(u16) -> bool,
@@ -89,7 +89,7 @@ pub fn establish(
 }
 
 /// Parses `CLUSTER MIGRATION IMPORT first last [first last ...]`.
-pub fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Result<Move, Error> {
+pub(crate) fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Result<Move, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|migration"));
     }
@@ -119,7 +119,7 @@ pub fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Resu
 }
 
 /// Parses `TRIMSLOTS RANGES count first last [first last ...]`.
-pub fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
+pub(crate) fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
     if !args.is(1, "ranges") {
         return Err(Error::text("ERR missing ranges argument"));
     }
@@ -131,7 +131,7 @@ pub fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
 }
 
 /// Parses the selector of CLUSTER MIGRATION STATUS and CANCEL: `ID id`, or `ALL`, which returns `None`.
-pub fn selection<'a>(args: &Args<'a>) -> Result<Option<&'a [u8]>, Error> {
+pub(crate) fn selection<'a>(args: &Args<'a>) -> Result<Option<&'a [u8]>, Error> {
     match (args.len(), args.is(3, "id"), args.is(3, "all")) {
         (5, true, _) | (4, _, true) => Ok(args.opt(4)),
         (4 | 5, false, false) => Err(Error::text("ERR unknown argument")),
@@ -140,7 +140,7 @@ pub fn selection<'a>(args: &Args<'a>) -> Result<Option<&'a [u8]>, Error> {
 }
 
 /// Appends a command made of `before`, `SLOTSRANGE first last ...` and `after`.
-pub fn write_with_ranges(out: &mut Vec<u8>, before: &[&str], slots: &SlotSet, after: &[&str]) {
+pub(crate) fn write_with_ranges(out: &mut Vec<u8>, before: &[&str], slots: &SlotSet, after: &[&str]) {
     let bounds: Vec<String> =
         slots.ranges().flat_map(|range| [range.start().to_string(), range.end().to_string()]).collect();
     let bounds: Vec<&str> = bounds.iter().map(String::as_str).collect();

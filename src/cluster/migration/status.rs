@@ -33,7 +33,7 @@ fn state_names(phase: Phase) -> (&'static str, &'static str) {
 }
 
 /// Writes one element of the GETSLOTMIGRATIONS reply.
-pub fn write_migration(out: &mut Writer<'_>, job: &Job, unsent_bytes: usize) {
+pub(crate) fn write_migration(out: &mut Writer<'_>, job: &Job, unsent_bytes: usize) {
     out.map(12);
     text(out, "name", &job.name);
     text(out, "operation", if job.direction == Direction::Import { "IMPORT" } else { "EXPORT" });
@@ -51,7 +51,7 @@ pub fn write_migration(out: &mut Writer<'_>, job: &Job, unsent_bytes: usize) {
 }
 
 /// Writes one element of the MIGRATION STATUS reply.
-pub fn write_task(out: &mut Writer<'_>, job: &Job) {
+pub(crate) fn write_task(out: &mut Writer<'_>, job: &Job) {
     out.map(12);
     text(out, "id", &job.id);
     text(out, "slots", &ranges_text(&job.slots));

@@ -15,7 +15,7 @@ use crate::types::value::{Kind, StrRef, ValueRef};
 const PIECE_ELEMENTS: usize = 128;
 
 /// Appends the commands for one key. A large value is returned instead, to be written in pieces.
-pub fn write_key(
+pub(super) fn write_key(
     out: &mut LogBatch,
     db: usize,
     key: &[u8],
@@ -53,7 +53,7 @@ fn write_restore(out: &mut LogBatch, db: usize, key: &[u8], value: ValueRef<'_>,
 }
 
 /// A point-in-time copy of a collection. It shares its nodes with the live collection.
-pub struct Frozen {
+pub(super) struct Frozen {
     db: usize,
     key: Box<[u8]>,
     object: Object,
@@ -68,7 +68,7 @@ impl Frozen {
     }
 
     /// Appends the next piece, and the expiry after the last one. Returns whether more pieces remain.
-    pub fn write_piece(&mut self, out: &mut LogBatch) -> bool {
+    pub(super) fn write_piece(&mut self, out: &mut LogBatch) -> bool {
         let Frozen { db, ref key, ref object, expire_at_ms, ref mut cursor } = *self;
         let mut command = OwnedArgs::default();
         let mut begin = |name: &[u8]| [name, key].into_iter().for_each(|word| command.push(word));

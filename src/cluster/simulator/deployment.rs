@@ -13,8 +13,8 @@ use crate::cluster::migration::{Direction, Input, Job, Phase, Step, Subcommand, 
 use crate::cluster::{Event, ReplicationState};
 use crate::slots::{SlotSet, Topology};
 
-pub const NODE_TIMEOUT_MS: u64 = 4000;
-pub const SHARDS: usize = 3;
+pub(super) const NODE_TIMEOUT_MS: u64 = 4000;
+pub(super) const SHARDS: usize = 3;
 /// Two slots per shard.
 const SLOTS: u16 = 6;
 /// The slot that migrates from the first shard to the second.
@@ -43,7 +43,7 @@ enum Change {
     Flush,
 }
 
-pub struct Write {
+pub(super) struct Write {
     pub slot: u16,
     pub key: u64,
     /// Whether the write has reached its primary's disk and the replica, so that a single crash cannot lose it.
@@ -92,7 +92,7 @@ struct Node {
     exits_ms: Option<u64>,
 }
 
-pub struct Deployment {
+pub(super) struct Deployment {
     pub world: World,
     pub writes: Vec<Write>,
     nodes: Vec<Node>,
@@ -101,7 +101,7 @@ pub struct Deployment {
 
 impl Deployment {
     /// Host `n` is in shard `n % SHARDS`, and the first hosts are the primaries.
-    pub fn new(seed: u64, hosts: usize) -> Deployment {
+    pub(super) fn new(seed: u64, hosts: usize) -> Deployment {
         let mut world = World::new(seed, NODE_TIMEOUT_MS);
         (world.slots, world.has_migrations, world.holds_bus) = (SLOTS, true, true);
         world.config.cluster_require_full_coverage = false;
@@ -114,20 +114,20 @@ impl Deployment {
 
     // Operator actions and faults
 
-    pub fn migrate(&mut self) {
+    pub(super) fn migrate(&mut self) {
         self.world.send_event(0, Event::Exporting(&moved_slots()));
         self.begin_job(0, 1, Direction::Export);
         self.send(0, Message::Establish);
     }
 
     /// Sends SIGTERM. The host stays down after it exits.
-    pub fn stop(&mut self, host: usize) {
+    pub(super) fn stop(&mut self, host: usize) {
         self.nodes[host].is_stopping = self.is_running(host);
         self.world.send_event(host, Event::Leave);
     }
 
     /// Simulates a power loss or, without `keeps_data`, the death of a node that saves only `nodes.conf`.
-    pub fn crash(&mut self, host: usize, keeps_data: bool) {
+    pub(super) fn crash(&mut self, host: usize, keeps_data: bool) {
         if self.nodes[host].side.is_some() {
             self.send(host, Message::Closed);
         }
@@ -137,7 +137,7 @@ impl Deployment {
         self.nodes[host] = Node { synced: log.len(), is_blank: log.is_empty(), log, ..Node::default() };
     }
 
-    pub fn start(&mut self, host: usize) {
+    pub(super) fn start(&mut self, host: usize) {
         self.nodes[host].inbox.clear();
         self.world.hosts[host].offset = self.nodes[host].log.len() as u64;
         self.world.start(host);
@@ -146,7 +146,7 @@ impl Deployment {
     }
 
     /// Makes a replica flush its data for a full sync.
-    pub fn begin_load(&mut self, host: usize, duration_ms: u64) {
+    pub(super) fn begin_load(&mut self, host: usize, duration_ms: u64) {
         if self.primary_of(host).is_some() {
             let node = &mut self.nodes[host];
             (node.log, node.synced, node.loads_until_ms) = (Vec::new(), 0, Some(self.world.now_ms + duration_ms));
@@ -158,12 +158,12 @@ impl Deployment {
 
     // Inspection
 
-    pub fn is_running(&self, host: usize) -> bool {
+    pub(super) fn is_running(&self, host: usize) -> bool {
         self.world.hosts[host].machine.is_some()
     }
 
     /// Returns a value that changes with each step of a failover, a shutdown or the migration.
-    pub fn progress(&self) -> Vec<impl PartialEq + use<>> {
+    pub(super) fn progress(&self) -> Vec<impl PartialEq + use<>> {
         let of = |(host, node): (usize, &Node)| {
             let host = &self.world.hosts[host];
             let phase = node.side.as_ref().map(|side| std::mem::discriminant(&side.job.phase()));
@@ -174,7 +174,7 @@ impl Deployment {
     }
 
     /// Whether all operations have ended, every slot is served, and the replicas follow their primaries.
-    pub fn is_at_rest(&self) -> bool {
+    pub(super) fn is_at_rest(&self) -> bool {
         let is_idle = |(host, node): (usize, &Node)| {
             self.world.hosts[host]
                 .machine
@@ -189,12 +189,12 @@ impl Deployment {
             && self.world.hosts.iter().all(|host| self.world.is_known(host))
     }
 
-    pub fn has_migrated(&self) -> bool {
+    pub(super) fn has_migrated(&self) -> bool {
         self.writer_of(MOVED_SLOT).is_some_and(|host| host % SHARDS == 1)
     }
 
     /// Asserts, at rest, that the owners have the writes that must survive.
-    pub fn check_keys(&self, must_survive: impl Fn(&Write) -> bool) {
+    pub(super) fn check_keys(&self, must_survive: impl Fn(&Write) -> bool) {
         for slot in 0..SLOTS {
             let keys = self.keys(self.writer_of(slot).expect("an owner"), slot);
             let wanted = self.writes.iter().filter(|write| write.slot == slot && must_survive(write));
@@ -203,7 +203,7 @@ impl Deployment {
     }
 
     /// Asserts, at rest, that no primary has keys of another primary's slots.
-    pub fn check_no_leftovers(&self) {
+    pub(super) fn check_no_leftovers(&self) {
         for host in (0..self.nodes.len()).filter(|host| self.primary_of(*host).is_none()) {
             for slot in (0..SLOTS).filter(|slot| self.writer_of(*slot) != Some(host)) {
                 assert!(self.keys(host, slot).is_empty(), "host {host} keeps keys of slot {slot}");
@@ -213,7 +213,7 @@ impl Deployment {
 
     // Time
 
-    pub fn tick(&mut self, duration_ms: u64) {
+    pub(super) fn tick(&mut self, duration_ms: u64) {
         self.world.run(duration_ms);
         for host in 0..self.nodes.len() {
             if self.is_awake(host) {

@@ -105,7 +105,7 @@ fn clusters_of_all_sizes_survive_many_failures_at_once() {
 }
 
 #[derive(Clone, Copy, Default)]
-pub struct Traffic {
+pub(super) struct Traffic {
     messages: u64,
     bytes: u64,
     /// Bytes including the Ethernet, IP and TCP headers of each segment, but not acknowledgements.
@@ -121,7 +121,7 @@ impl Traffic {
 }
 
 #[derive(Default)]
-pub struct Measurements {
+pub(super) struct Measurements {
     /// The traffic of an idle cluster during `idle_ms`.
     idle: Traffic,
     idle_ms: u64,

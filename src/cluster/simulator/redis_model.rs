@@ -28,7 +28,7 @@ struct Model {
 }
 
 /// Returns the mean of several runs, because the times vary.
-pub fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Measurements {
+pub(super) fn measure(nodes: usize, timeout_ms: u64, runs: u64) -> Measurements {
     let mut figures = Measurements::default();
     for seed in 0..runs {
         let mut rng = Rng::new(seed);

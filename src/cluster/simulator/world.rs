@@ -21,7 +21,7 @@ const UNIX_START_MS: u64 = 1_700_000_000_000;
 const RETRANSMIT_MS: u64 = 200;
 
 #[derive(Default)]
-pub struct Host {
+pub(super) struct Host {
     pub machine: Option<Cluster>,
     pub disk: Option<String>,
     pub address: u32,
@@ -76,7 +76,7 @@ struct Delivery {
     message: Message,
 }
 
-pub struct World {
+pub(super) struct World {
     pub hosts: Vec<Host>,
     pub config: Config,
     pub announces_names: bool,
@@ -107,7 +107,7 @@ pub struct World {
 }
 
 impl Host {
-    pub fn ip(&self) -> IpAddr {
+    pub(super) fn ip(&self) -> IpAddr {
         Ipv4Addr::from(0x0a00_0001 + self.address).into()
     }
 
@@ -117,7 +117,7 @@ impl Host {
 }
 
 impl World {
-    pub fn new(seed: u64, node_timeout_ms: u64) -> World {
+    pub(super) fn new(seed: u64, node_timeout_ms: u64) -> World {
         let mut config = Config::default();
         (config.cluster_node_timeout, config.cluster_replica_validity_factor) = (node_timeout_ms, 0);
         World {
@@ -143,14 +143,14 @@ impl World {
     }
 
     /// Adds a host whose clock runs up to 2% fast or slow and is up to a minute ahead.
-    pub fn add_host(&mut self) -> usize {
+    pub(super) fn add_host(&mut self) -> usize {
         let (rate, skew_ms) = (980 + self.rng.below(41) as u64, self.rng.below(60_000) as u64);
         self.hosts.push(Host { address: self.hosts.len() as u32, offset: 1, rate, skew_ms, ..Host::default() });
         self.hosts.len() - 1
     }
 
     /// Starts a cluster from files. The first hosts are the primaries; host `n` is in shard `n % shards`.
-    pub fn populate(&mut self, nodes: usize, shards: usize) {
+    pub(super) fn populate(&mut self, nodes: usize, shards: usize) {
         let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::random(&mut self.rng)).collect();
         let mut lines = Vec::new();
         for id in &ids {
@@ -180,19 +180,19 @@ impl World {
         self.converge(100);
     }
 
-    pub fn machine(&self, host: usize) -> &Cluster {
+    pub(super) fn machine(&self, host: usize) -> &Cluster {
         self.hosts[host].machine.as_ref().expect("the host runs")
     }
 
-    pub fn id(&self, host: usize) -> NodeId {
+    pub(super) fn id(&self, host: usize) -> NodeId {
         self.machine(host).myself().id
     }
 
-    pub fn running(&self) -> impl Iterator<Item = &Cluster> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &Cluster> {
         self.hosts.iter().filter_map(|host| host.machine.as_ref())
     }
 
-    pub fn start(&mut self, index: usize) {
+    pub(super) fn start(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         if host.machine.is_some() {
             return;
@@ -208,7 +208,7 @@ impl World {
         self.set_offset(index, self.hosts[index].offset);
     }
 
-    pub fn set_offset(&mut self, host: usize, offset: u64) {
+    pub(super) fn set_offset(&mut self, host: usize, offset: u64) {
         self.hosts[host].offset = offset;
         let primary_heard_ms = Some(self.hosts[host].clock_ms(self.now_ms));
         let is_primary_empty = self.hosts[host].refuses_primary;
@@ -218,7 +218,7 @@ impl World {
     }
 
     /// Kills a host and starts it with nodes.conf but without data. Its replicas with data refuse to copy it.
-    pub fn restart_empty(&mut self, host: usize) {
+    pub(super) fn restart_empty(&mut self, host: usize) {
         self.kill(host);
         self.hosts[host].offset = 0;
         self.start(host);
@@ -234,13 +234,13 @@ impl World {
     }
 
     /// Kills the host as with kill -9. A save in progress is lost.
-    pub fn kill(&mut self, host: usize) {
+    pub(super) fn kill(&mut self, host: usize) {
         self.hosts[host].machine = None;
         self.reset_links(host);
         self.hosts[host].generation += 1;
     }
 
-    pub fn reset_links(&mut self, host: usize) {
+    pub(super) fn reset_links(&mut self, host: usize) {
         let mut links: Vec<LinkId> = self.hosts[host].links.keys().copied().collect();
         links.sort();
         for link in links {
@@ -250,13 +250,13 @@ impl World {
     }
 
     /// Changes partition sides or stalls, and delivers the messages that this unblocks.
-    pub fn rearrange(&mut self, mut change: impl FnMut(usize, &mut Host)) {
+    pub(super) fn rearrange(&mut self, mut change: impl FnMut(usize, &mut Host)) {
         self.hosts.iter_mut().enumerate().for_each(|(index, host)| change(index, host));
         std::mem::take(&mut self.held).into_iter().for_each(|delivery| self.deliver(delivery));
     }
 
     /// Runs a CLUSTER subcommand, and returns the reply in RESP.
-    pub fn command(&mut self, host: usize, line: &str) -> String {
+    pub(super) fn command(&mut self, host: usize, line: &str) -> String {
         let now_ms = self.hosts[host].clock_ms(self.now_ms);
         let Some(machine) = &mut self.hosts[host].machine else { return String::new() };
         let reply = command(machine, line, now_ms);
@@ -264,7 +264,7 @@ impl World {
         reply
     }
 
-    pub fn send_event(&mut self, host: usize, event: Event<'_>) {
+    pub(super) fn send_event(&mut self, host: usize, event: Event<'_>) {
         let now_ms = self.hosts[host].clock_ms(self.now_ms);
         if let Some(machine) = &mut self.hosts[host].machine {
             machine.handle(event, now_ms);
@@ -272,7 +272,7 @@ impl World {
         }
     }
 
-    pub fn run(&mut self, duration_ms: u64) {
+    pub(super) fn run(&mut self, duration_ms: u64) {
         let end_ms = self.now_ms + duration_ms;
         while let Some(due) = self.queue.first_entry().filter(|due| *due.key() <= end_ms) {
             self.now_ms = *due.key();
@@ -283,7 +283,7 @@ impl World {
 
     /// Runs until `condition` holds. Returns the elapsed time, a multiple of `step_ms`.
     #[track_caller]
-    pub fn run_until(&mut self, step_ms: u64, condition: impl Fn(&World) -> bool) -> u64 {
+    pub(super) fn run_until(&mut self, step_ms: u64, condition: impl Fn(&World) -> bool) -> u64 {
         let start_ms = self.now_ms;
         while !condition(self) {
             if self.now_ms > start_ms + 20 * self.config.cluster_node_timeout {
@@ -295,21 +295,21 @@ impl World {
     }
 
     /// Formats the node tables for an assertion message.
-    pub fn tables(&self) -> String {
+    pub(super) fn tables(&self) -> String {
         let tables = self.running().take(12).map(|machine| format!("{:.3000}\n", machine.nodes_conf()));
         format!("at {} ms\n{}", self.now_ms, tables.collect::<String>())
     }
 
     /// Runs until the cluster is up everywhere and all nodes agree with each running node's view of itself.
     #[track_caller]
-    pub fn converge(&mut self, step_ms: u64) -> u64 {
+    pub(super) fn converge(&mut self, step_ms: u64) -> u64 {
         self.run_until(step_ms, |world| {
             world.running().all(|machine| machine.state.is_ok && !machine.is_primary_empty())
                 && world.hosts.iter().all(|host| world.is_known(host))
         })
     }
 
-    pub fn is_known(&self, host: &Host) -> bool {
+    pub(super) fn is_known(&self, host: &Host) -> bool {
         let Some(subject) = &host.machine else { return true };
         let (truth, ip) = (subject.myself(), host.ip().to_string());
         let true_head = &subject.table[subject.table.primary_or_self(0)];
@@ -500,7 +500,7 @@ impl World {
     }
 }
 
-pub fn command(machine: &mut Cluster, line: &str, now_ms: u64) -> String {
+pub(super) fn command(machine: &mut Cluster, line: &str, now_ms: u64) -> String {
     let mut args = OwnedArgs::default();
     ["cluster"].into_iter().chain(line.split(' ')).for_each(|word| args.push(word.as_bytes()));
     let name = line.split(' ').next().unwrap();

@@ -7,7 +7,7 @@ use crate::commands::c_string;
 use crate::slots::{CoreEndpoint, SLOTS};
 
 /// Returns the length of the frame at the start of `input`, or `None` until its prefix has arrived.
-pub fn frame_length(input: &[u8]) -> Result<Option<usize>, &'static str> {
+pub(crate) fn frame_length(input: &[u8]) -> Result<Option<usize>, &'static str> {
     let Some(prefix) = input.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let length = u32::from_be_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]) as usize;
     let has_payload = matches!(kind_of(prefix), Some(kind::PUBLISH | kind::PUBLISH_SHARD | kind::MODULE));
@@ -19,7 +19,7 @@ pub fn frame_length(input: &[u8]) -> Result<Option<usize>, &'static str> {
     }
 }
 
-pub fn decode(frame: &[u8]) -> Option<Packet<'_>> {
+pub(crate) fn decode(frame: &[u8]) -> Option<Packet<'_>> {
     if frame_length(frame) != Ok(Some(frame.len())) {
         return None;
     }

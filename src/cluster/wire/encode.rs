@@ -6,7 +6,7 @@ use super::*;
 use crate::cluster::node::Direction;
 
 /// Encodes a message in the most compact form that `dialect` supports, omitting extensions that it does not know.
-pub fn encode(header: &Header, body: &Body<'_>, dialect: Dialect) -> Bytes {
+pub(crate) fn encode(header: &Header, body: &Body<'_>, dialect: Dialect) -> Bytes {
     let (kind, entries) = match body {
         Body::Heartbeat(kind, heartbeat) => (*kind, heartbeat.gossip.len() as u16),
         Body::Fail(_) => (kind::FAIL, 0),
@@ -37,13 +37,13 @@ pub fn encode(header: &Header, body: &Body<'_>, dialect: Dialect) -> Bytes {
     frame.finish()
 }
 
-pub fn encode_light(payload: &Payload<'_>) -> Bytes {
+pub(crate) fn encode_light(payload: &Payload<'_>) -> Bytes {
     let mut frame = Frame::new(LIGHT | payload.kind(), 0, 0);
     frame.payload(payload);
     frame.finish()
 }
 
-pub fn encode_beat(kind: u16, offset: u64) -> Bytes {
+pub(crate) fn encode_beat(kind: u16, offset: u64) -> Bytes {
     let mut frame = Frame::new(BEAT | kind, 0, 0);
     frame.out.put_u64(offset);
     frame.finish()

@@ -21,8 +21,8 @@
 mod decode;
 mod encode;
 
-pub use decode::{decode, frame_length};
-pub use encode::{encode, encode_beat, encode_light};
+pub(super) use decode::{decode, frame_length};
+pub(super) use encode::{encode, encode_beat, encode_light};
 
 use super::node::{NodeId, OpenSlots, Profile};
 use super::ranges::Ranges;
@@ -45,63 +45,63 @@ const COMPACT: u16 = 0x4000;
 const BEAT: u16 = 0x2000;
 
 /// The flags of a node, in the header and in gossip.
-pub mod flag {
-    pub const PRIMARY: u16 = 1;
-    pub const REPLICA: u16 = 1 << 1;
-    pub const PFAIL: u16 = 1 << 2;
-    pub const FAIL: u16 = 1 << 3;
-    pub const MYSELF: u16 = 1 << 4;
-    pub const HANDSHAKE: u16 = 1 << 5;
-    pub const NO_ADDRESS: u16 = 1 << 6;
-    pub const NO_FAILOVER: u16 = 1 << 9;
-    pub const EXTENSIONS: u16 = 1 << 10;
+pub(super) mod flag {
+    pub(crate) const PRIMARY: u16 = 1;
+    pub(crate) const REPLICA: u16 = 1 << 1;
+    pub(crate) const PFAIL: u16 = 1 << 2;
+    pub(crate) const FAIL: u16 = 1 << 3;
+    pub(crate) const MYSELF: u16 = 1 << 4;
+    pub(crate) const HANDSHAKE: u16 = 1 << 5;
+    pub(crate) const NO_ADDRESS: u16 = 1 << 6;
+    pub(crate) const NO_FAILOVER: u16 = 1 << 9;
+    pub(crate) const EXTENSIONS: u16 = 1 << 10;
     /// Valkey 8.0 and later.
-    pub const LIGHT_PUBLISH: u16 = 1 << 11;
+    pub(crate) const LIGHT_PUBLISH: u16 = 1 << 11;
     /// Valkey 8.1 and later: accepts repeated MEETs and light MODULE messages.
-    pub const MULTI_MEET: u16 = 1 << 12;
+    pub(crate) const MULTI_MEET: u16 = 1 << 12;
 }
 
 /// The flags of a message.
-pub mod option {
+pub(super) mod option {
     /// The sender has paused writes for a manual failover: its offset is final.
-    pub const PAUSED: u8 = 1;
+    pub(crate) const PAUSED: u8 = 1;
     /// Requests a vote although the primary has not failed.
-    pub const FORCE_VOTE: u8 = 1 << 1;
-    pub const EXTENSIONS: u8 = 1 << 2;
+    pub(crate) const FORCE_VOTE: u8 = 1 << 1;
+    pub(crate) const EXTENSIONS: u8 = 1 << 2;
 }
 
 mod extension {
-    pub const HOSTNAME: u16 = 0;
-    pub const HUMAN_NAME: u16 = 1;
-    pub const FORGOTTEN: u16 = 2;
-    pub const SHARD: u16 = 3;
+    pub(super) const HOSTNAME: u16 = 0;
+    pub(super) const HUMAN_NAME: u16 = 1;
+    pub(super) const FORGOTTEN: u16 = 2;
+    pub(super) const SHARD: u16 = 3;
     /// This and the following numbers are Valkey's. In Redis 8, number 4 is the internal secret.
-    pub const CLIENT_IPV4: u16 = 4;
-    pub const CLIENT_IPV6: u16 = 5;
-    pub const CLIENT_PORT: u16 = 6;
-    pub const CLIENT_TLS_PORT: u16 = 7;
-    pub const ZONE: u16 = 8;
+    pub(super) const CLIENT_IPV4: u16 = 4;
+    pub(super) const CLIENT_IPV6: u16 = 5;
+    pub(super) const CLIENT_PORT: u16 = 6;
+    pub(super) const CLIENT_TLS_PORT: u16 = 7;
+    pub(super) const ZONE: u16 = 8;
     /// This and the following extensions exist only in the compact form.
-    pub const CORES: u16 = 0x100;
-    pub const OPEN_SLOTS: u16 = 0x101;
-    pub const VOLATILE: u16 = 0x102;
+    pub(super) const CORES: u16 = 0x100;
+    pub(super) const OPEN_SLOTS: u16 = 0x101;
+    pub(super) const VOLATILE: u16 = 0x102;
 }
 
 /// Message types.
-pub mod kind {
-    pub const PING: u16 = 0;
-    pub const PONG: u16 = 1;
-    pub const MEET: u16 = 2;
-    pub const FAIL: u16 = 3;
-    pub const PUBLISH: u16 = 4;
-    pub const VOTE_REQUEST: u16 = 5;
-    pub const VOTE: u16 = 6;
-    pub const UPDATE: u16 = 7;
-    pub const MANUAL_FAILOVER: u16 = 8;
-    pub const MODULE: u16 = 9;
-    pub const PUBLISH_SHARD: u16 = 10;
+pub(super) mod kind {
+    pub(crate) const PING: u16 = 0;
+    pub(crate) const PONG: u16 = 1;
+    pub(crate) const MEET: u16 = 2;
+    pub(crate) const FAIL: u16 = 3;
+    pub(crate) const PUBLISH: u16 = 4;
+    pub(crate) const VOTE_REQUEST: u16 = 5;
+    pub(crate) const VOTE: u16 = 6;
+    pub(crate) const UPDATE: u16 = 7;
+    pub(crate) const MANUAL_FAILOVER: u16 = 8;
+    pub(crate) const MODULE: u16 = 9;
+    pub(crate) const PUBLISH_SHARD: u16 = 10;
     /// The names of the message types in CLUSTER INFO.
-    pub const NAMES: [&str; 11] = [
+    pub(crate) const NAMES: [&str; 11] = [
         "ping",
         "pong",
         "meet",
@@ -117,13 +117,13 @@ pub mod kind {
 }
 
 /// Returns a frame's message type, without the form bits.
-pub fn kind_of(frame: &[u8]) -> Option<u16> {
+pub(super) fn kind_of(frame: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(*frame.get(12..)?.first_chunk()?) & !(LIGHT | COMPACT | BEAT))
 }
 
 /// The variant of the bus protocol that a peer understands. Each dialect includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Dialect {
+pub(super) enum Dialect {
     /// Knows only the host name extension and logs a warning for any other. Assumed until the peer shows a newer
     /// dialect.
     #[default]
@@ -134,7 +134,7 @@ pub enum Dialect {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub(super) struct Mark {
     /// A random number that changes with each start of the process.
     pub incarnation: u32,
     /// Counts changes of the sender's state. It orders messages that overtake each other on the two links between a
@@ -146,7 +146,7 @@ pub struct Mark {
 
 /// A node's IP address and ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Address {
+pub(super) struct Address {
     /// Empty if unknown. `cluster-announce-ip` may also be a host name.
     pub ip: String,
     /// The client port: the TLS port if the bus uses TLS, otherwise the plain port.
@@ -158,7 +158,7 @@ pub struct Address {
 
 /// The sender's description of itself. A replica reports its primary's slots and configuration epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(super) struct Header {
     pub sender: NodeId,
     pub current_epoch: u64,
     pub config_epoch: u64,
@@ -174,7 +174,7 @@ pub struct Header {
 
 /// The sender's description of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gossip {
+pub(super) struct Gossip {
     pub id: NodeId,
     pub ping_sent_s: u32,
     pub pong_received_s: u32,
@@ -184,7 +184,7 @@ pub struct Gossip {
 
 /// The body of PING, PONG and MEET.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heartbeat {
+pub(super) struct Heartbeat {
     pub gossip: Vec<Gossip>,
     pub profile: Profile,
     pub shard: Option<NodeId>,
@@ -195,14 +195,14 @@ pub struct Heartbeat {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Payload<'a> {
+pub(super) struct Payload<'a> {
     pub channel: &'a [u8],
     pub message: &'a [u8],
     pub is_sharded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Body<'a> {
+pub(super) enum Body<'a> {
     /// PING, PONG or MEET.
     Heartbeat(u16, Box<Heartbeat>),
     Fail(NodeId),
@@ -220,7 +220,7 @@ pub enum Body<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // one at a time, on the stack
-pub enum Packet<'a> {
+pub(super) enum Packet<'a> {
     Full {
         header: Header,
         body: Body<'a>,
@@ -237,7 +237,7 @@ pub enum Packet<'a> {
 
 impl Header {
     /// Returns the dialect of a heartbeat's sender.
-    pub fn dialect(&self, heartbeat: &Heartbeat) -> Dialect {
+    pub(super) fn dialect(&self, heartbeat: &Heartbeat) -> Dialect {
         // Redis 7.0 sets the `EXTENSIONS` option only if it sends a host name. Later versions always set it.
         let offers_extensions = self.options & option::EXTENSIONS != 0 && heartbeat.profile.hostname.is_empty();
         if self.mark.is_some() {
@@ -253,7 +253,7 @@ impl Header {
 }
 
 impl Gossip {
-    pub fn is_unreachable(&self) -> bool {
+    pub(super) fn is_unreachable(&self) -> bool {
         self.flags & (flag::PFAIL | flag::FAIL) != 0
     }
 }

@@ -41,7 +41,7 @@ impl Operation {
 }
 
 /// BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]
-pub fn bitop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bitop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let operation = Operation::parse(args.get(1))?;
     if operation == Operation::Not && args.len() != 4 {
         return Err(Error::text("ERR BITOP NOT must be called with a single source key."));

@@ -130,7 +130,7 @@ impl Operation {
 
 /// BITFIELD key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value |
 /// INCRBY encoding offset increment ...]
-pub fn bitfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bitfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let operations = parse(ctx, args)?;
     match farthest_write(&operations) {
         None => read(ctx, args.get(1), &operations),
@@ -139,7 +139,7 @@ pub fn bitfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// BITFIELD_RO key [GET encoding offset ...]
-pub fn bitfield_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bitfield_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let operations = parse(ctx, args)?;
     if farthest_write(&operations).is_some() {
         return Err(Error::text("ERR BITFIELD_RO only supports the GET subcommand"));

@@ -9,8 +9,8 @@
 mod combine;
 mod field;
 
-pub use combine::bitop;
-pub use field::{bitfield, bitfield_ro};
+pub(crate) use combine::bitop;
+pub(crate) use field::{bitfield, bitfield_ro};
 
 use std::ops::Range;
 
@@ -50,7 +50,7 @@ fn position(offset: u64) -> (usize, u8) {
 }
 
 /// GETBIT key offset
-pub fn getbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn getbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (byte, mask) = position(bit_offset(ctx, args.get(2))?);
     let mut digits = itoa::Buffer::new();
     let bytes = ctx.keys.string(args.get(1))?.map_or(&b""[..], |value| bytes_of(value, &mut digits));
@@ -60,7 +60,7 @@ pub fn getbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SETBIT key offset value
-pub fn setbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn setbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let offset = bit_offset(ctx, args.get(2))?;
     let on = match parse_i64(args.get(3)) {
         Some(0) => false,
@@ -116,7 +116,7 @@ impl Unit {
 }
 
 /// BITCOUNT key [start [end [BYTE | BIT]]]
-pub fn bitcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bitcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ends = match args.len() {
         2 => None,
         3..=5 => Some((int(args.get(2))?, args.opt(3).map_or(Ok(-1), int)?)),
@@ -136,7 +136,7 @@ pub fn bitcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// BITPOS key bit [start [end [BYTE | BIT]]]
-pub fn bitpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bitpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let wanted = match int(args.get(2))? {
         0 => bits::Bit::Zero,
         1 => bits::Bit::One,

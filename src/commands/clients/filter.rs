@@ -15,7 +15,7 @@ use crate::types::numbers::parse_i64;
 const ABSENT_FLAGS: &[u8] = b"IiE";
 
 /// The server state that filter values are validated against.
-pub struct FilterContext<'a> {
+pub(crate) struct FilterContext<'a> {
     pub databases: usize,
     pub is_user: &'a dyn Fn(&[u8]) -> bool,
 }
@@ -41,12 +41,16 @@ pub(super) struct Filter {
 
 impl Filter {
     /// Returns a filter for the client with this address, which may be the calling client.
-    pub fn of_address(address: &[u8]) -> Filter {
+    pub(super) fn of_address(address: &[u8]) -> Filter {
         Filter { required: vec![Condition::Addr(address.to_vec())], ..Filter::default() }
     }
 
     /// Returns the filter, and the values of `ID` in argument order.
-    pub fn parse(args: &Args<'_>, of: Subcommand, existing: &FilterContext<'_>) -> Result<(Filter, Vec<i64>), Error> {
+    pub(super) fn parse(
+        args: &Args<'_>,
+        of: Subcommand,
+        existing: &FilterContext<'_>,
+    ) -> Result<(Filter, Vec<i64>), Error> {
         let mut filter = Filter { skip_me: of == Subcommand::Kill, ..Filter::default() };
         let mut at = 2;
         while at < args.len() {
@@ -90,7 +94,7 @@ impl Filter {
     }
 
     /// Returns whether `client` passes the filter. `me` is the ID of the calling client.
-    pub fn matches(&self, client: &ClientInfo, me: u64) -> bool {
+    pub(super) fn matches(&self, client: &ClientInfo, me: u64) -> bool {
         let is_among = |ids: &[i64]| ids.binary_search(&(client.id as i64)).is_ok();
         (self.ids.is_empty() || is_among(&self.ids))
             && !is_among(&self.excluded_ids)

@@ -9,29 +9,29 @@ use crate::resp::Proto;
 
 /// A set of client flags, as CLIENT LIST's `flags=` shows them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClientFlags(u32);
+pub(crate) struct ClientFlags(u32);
 
 impl ClientFlags {
-    pub const NONE: ClientFlags = ClientFlags(0);
-    pub const MONITOR: ClientFlags = ClientFlags(1);
-    pub const REPLICA: ClientFlags = ClientFlags(1 << 1);
-    pub const MASTER: ClientFlags = ClientFlags(1 << 2);
-    pub const PUBSUB: ClientFlags = ClientFlags(1 << 3);
-    pub const MULTI: ClientFlags = ClientFlags(1 << 4);
-    pub const BLOCKED: ClientFlags = ClientFlags(1 << 5);
-    pub const TRACKING: ClientFlags = ClientFlags(1 << 6);
-    pub const TRACKING_BROKEN_REDIRECT: ClientFlags = ClientFlags(1 << 7);
-    pub const TRACKING_BROADCAST: ClientFlags = ClientFlags(1 << 8);
+    pub(crate) const NONE: ClientFlags = ClientFlags(0);
+    pub(crate) const MONITOR: ClientFlags = ClientFlags(1);
+    pub(crate) const REPLICA: ClientFlags = ClientFlags(1 << 1);
+    pub(crate) const MASTER: ClientFlags = ClientFlags(1 << 2);
+    pub(crate) const PUBSUB: ClientFlags = ClientFlags(1 << 3);
+    pub(crate) const MULTI: ClientFlags = ClientFlags(1 << 4);
+    pub(crate) const BLOCKED: ClientFlags = ClientFlags(1 << 5);
+    pub(crate) const TRACKING: ClientFlags = ClientFlags(1 << 6);
+    pub(crate) const TRACKING_BROKEN_REDIRECT: ClientFlags = ClientFlags(1 << 7);
+    pub(crate) const TRACKING_BROADCAST: ClientFlags = ClientFlags(1 << 8);
     /// A watched key has changed.
-    pub const DIRTY_WATCH: ClientFlags = ClientFlags(1 << 9);
-    pub const CLOSE_AFTER_REPLY: ClientFlags = ClientFlags(1 << 10);
-    pub const UNBLOCKED: ClientFlags = ClientFlags(1 << 11);
-    pub const CLOSE_NOW: ClientFlags = ClientFlags(1 << 12);
-    pub const UNIX_SOCKET: ClientFlags = ClientFlags(1 << 13);
+    pub(crate) const DIRTY_WATCH: ClientFlags = ClientFlags(1 << 9);
+    pub(crate) const CLOSE_AFTER_REPLY: ClientFlags = ClientFlags(1 << 10);
+    pub(crate) const UNBLOCKED: ClientFlags = ClientFlags(1 << 11);
+    pub(crate) const CLOSE_NOW: ClientFlags = ClientFlags(1 << 12);
+    pub(crate) const UNIX_SOCKET: ClientFlags = ClientFlags(1 << 13);
     /// The client has sent READONLY.
-    pub const READONLY: ClientFlags = ClientFlags(1 << 14);
-    pub const NO_EVICT: ClientFlags = ClientFlags(1 << 15);
-    pub const NO_TOUCH: ClientFlags = ClientFlags(1 << 16);
+    pub(crate) const READONLY: ClientFlags = ClientFlags(1 << 14);
+    pub(crate) const NO_EVICT: ClientFlags = ClientFlags(1 << 15);
+    pub(crate) const NO_TOUCH: ClientFlags = ClientFlags(1 << 16);
 
     /// The flag letters, in the order in which CLIENT LIST prints them.
     const LETTERS: [(ClientFlags, char); 17] = [
@@ -54,11 +54,11 @@ impl ClientFlags {
         (ClientFlags::NO_TOUCH, 'T'),
     ];
 
-    pub const fn has(self, other: ClientFlags) -> bool {
+    pub(crate) const fn has(self, other: ClientFlags) -> bool {
         self.0 & other.0 == other.0
     }
 
-    pub const fn with(self, other: ClientFlags) -> ClientFlags {
+    pub(crate) const fn with(self, other: ClientFlags) -> ClientFlags {
         ClientFlags(self.0 | other.0)
     }
 
@@ -68,7 +68,7 @@ impl ClientFlags {
     }
 
     /// Returns the flag letters, or `N` if no flag is set.
-    pub fn letters(self) -> String {
+    pub(crate) fn letters(self) -> String {
         // A monitor is a kind of replica, but not shown as one.
         let shown =
             |flag: ClientFlags| self.has(flag) && !(flag == ClientFlags::REPLICA && self.has(ClientFlags::MONITOR));
@@ -77,7 +77,7 @@ impl ClientFlags {
     }
 
     /// Returns the client's type for CLIENT LIST TYPE and CLIENT KILL TYPE. A monitor is a normal client.
-    pub fn client_type(self) -> ClientType {
+    pub(crate) fn client_type(self) -> ClientType {
         if self.has(ClientFlags::MASTER) {
             ClientType::Master
         } else if self.has(ClientFlags::REPLICA) && !self.has(ClientFlags::MONITOR) {
@@ -92,7 +92,7 @@ impl ClientFlags {
 
 /// The client types that the TYPE filter accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientType {
+pub(crate) enum ClientType {
     Normal,
     Master,
     Replica,
@@ -118,14 +118,14 @@ impl ClientType {
 
 /// The I/O events that a connection waits for: the `events=` field of CLIENT LIST.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Events {
+pub(crate) struct Events {
     pub read: bool,
     pub write: bool,
 }
 
 /// A snapshot of one connection. Sizes are in bytes, times in seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientInfo {
+pub(crate) struct ClientInfo {
     pub id: u64,
     /// `ip:port`, or `path:0` for a Unix socket.
     pub addr: String,
@@ -181,7 +181,7 @@ impl ClientInfo {
     }
 
     /// Appends the line of CLIENT LIST and CLIENT INFO, with its line break: Valkey 9's fields, then `shard=`.
-    pub fn write_line(&self, text: &mut String) {
+    pub(crate) fn write_line(&self, text: &mut String) {
         let events = match (self.events.read, self.events.write) {
             (true, true) => "rw",
             (true, false) => "r",

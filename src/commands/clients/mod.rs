@@ -10,12 +10,11 @@ mod select;
 mod tests;
 mod tracking;
 
-pub use filter::FilterContext;
-pub use info::{ClientFlags, ClientInfo, ClientType, Events};
-pub use select::{KillForm, KillRequest, ListRequest};
-pub use tracking::{
-    NO_SUCH_REDIRECT, Options as TrackingOptions, TrackingRequest, Wanted as TrackingWanted, redirection, set_caching,
-    write_tracking_info,
+pub(crate) use filter::FilterContext;
+pub(crate) use info::{ClientFlags, ClientInfo, ClientType, Events};
+pub(crate) use select::{KillRequest, ListRequest};
+pub(crate) use tracking::{
+    NO_SUCH_REDIRECT, TrackingRequest, Wanted as TrackingWanted, redirection, set_caching, write_tracking_info,
 };
 
 use super::Error;
@@ -45,21 +44,21 @@ fn parse_word(word: &[u8], yes: &str, no: &str) -> Result<bool, Error> {
 
 /// The argument of CLIENT NO-EVICT and CLIENT NO-TOUCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Switch {
+pub(crate) enum Switch {
     On,
     Off,
 }
 
 impl Switch {
     /// Parses `on` or `off`.
-    pub fn parse(word: &[u8]) -> Result<Switch, Error> {
+    pub(crate) fn parse(word: &[u8]) -> Result<Switch, Error> {
         parse_word(word, "on", "off").map(|on| if on { Switch::On } else { Switch::Off })
     }
 }
 
 /// The argument of CLIENT REPLY. The command itself gets a reply only for `On`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplyMode {
+pub(crate) enum ReplyMode {
     #[default]
     On,
     Off,
@@ -68,7 +67,7 @@ pub enum ReplyMode {
 }
 
 impl ReplyMode {
-    pub fn parse(word: &[u8]) -> Result<ReplyMode, Error> {
+    pub(crate) fn parse(word: &[u8]) -> Result<ReplyMode, Error> {
         if word.eq_ignore_ascii_case(b"skip") {
             return Ok(ReplyMode::Skip);
         }
@@ -78,21 +77,21 @@ impl ReplyMode {
 
 /// The commands that CLIENT PAUSE suspends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PauseMode {
+pub(crate) enum PauseMode {
     All,
     Write,
 }
 
 /// The parsed arguments of CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PauseRequest {
+pub(crate) struct PauseRequest {
     pub mode: PauseMode,
     /// The end of the pause in Unix milliseconds. It is 0 for a timeout of 0, which pauses no client.
     pub until_ms: i64,
 }
 
 impl PauseRequest {
-    pub fn parse(args: &Args<'_>, now_ms: i64) -> Result<PauseRequest, Error> {
+    pub(crate) fn parse(args: &Args<'_>, now_ms: i64) -> Result<PauseRequest, Error> {
         let mode = match args.len() {
             3 => PauseMode::All,
             4 if args.is(3, "write") => PauseMode::Write,
@@ -112,7 +111,7 @@ impl PauseRequest {
 
 /// How CLIENT UNBLOCK ends the wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UnblockReason {
+pub(crate) enum UnblockReason {
     Timeout,
     /// The blocked command fails with an error.
     Error,
@@ -120,14 +119,14 @@ pub enum UnblockReason {
 
 /// The parsed arguments of CLIENT UNBLOCK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnblockRequest {
+pub(crate) struct UnblockRequest {
     /// The client to unblock. For an unknown ID the reply is 0.
     pub id: i64,
     pub reason: UnblockReason,
 }
 
 impl UnblockRequest {
-    pub fn parse(args: &Args<'_>) -> Result<UnblockRequest, Error> {
+    pub(crate) fn parse(args: &Args<'_>) -> Result<UnblockRequest, Error> {
         let reason = match args.len() {
             3 => UnblockReason::Timeout,
             4 if args.is(3, "timeout") => UnblockReason::Timeout,
@@ -146,20 +145,20 @@ fn parse_attribute(value: &[u8]) -> Option<String> {
 }
 
 /// Parses a client name for CLIENT SETNAME and HELLO. An empty name removes the current one.
-pub fn parse_name(name: &[u8]) -> Result<String, Error> {
+pub(crate) fn parse_name(name: &[u8]) -> Result<String, Error> {
     parse_attribute(name).ok_or(Error::text("ERR Client names cannot contain spaces, newlines or special characters."))
 }
 
 /// CLIENT SETINFO; an empty value removes the attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SetInfo {
+pub(crate) enum SetInfo {
     LibName(String),
     LibVer(String),
 }
 
 impl SetInfo {
     /// Parses the option's name and value.
-    pub fn parse(option: &[u8], value: &[u8]) -> Result<SetInfo, Error> {
+    pub(crate) fn parse(option: &[u8], value: &[u8]) -> Result<SetInfo, Error> {
         let set: fn(String) -> SetInfo = if option.eq_ignore_ascii_case(b"lib-name") {
             SetInfo::LibName
         } else if option.eq_ignore_ascii_case(b"lib-ver") {
@@ -174,7 +173,7 @@ impl SetInfo {
 
 /// The parsed arguments of HELLO. Apply them in field order, and apply none if authentication fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hello<'a> {
+pub(crate) struct Hello<'a> {
     /// User and password.
     pub auth: Option<(&'a [u8], &'a [u8])>,
     pub name: Option<String>,
@@ -183,13 +182,13 @@ pub struct Hello<'a> {
 }
 
 /// The error for HELLO from a client that must authenticate and has not.
-pub const HELLO_NOAUTH: Error = Error::text(
+pub(crate) const HELLO_NOAUTH: Error = Error::text(
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> \
      option can be used to authenticate the client and select the RESP protocol version at the same time",
 );
 
 impl<'a> Hello<'a> {
-    pub fn parse(args: &Args<'a>) -> Result<Hello<'a>, Error> {
+    pub(crate) fn parse(args: &Args<'a>) -> Result<Hello<'a>, Error> {
         let mut hello = Hello::default();
         let Some(version) = args.opt(1) else { return Ok(hello) };
         hello.proto = match parse_i64(version) {
@@ -215,7 +214,7 @@ impl<'a> Hello<'a> {
 }
 
 /// Writes the reply to HELLO. `out` must already use the negotiated protocol.
-pub fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role: &str, zone: &str) {
+pub(crate) fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role: &str, zone: &str) {
     out.map(if zone.is_empty() { 7 } else { 8 });
     out.bulk_str("server");
     out.bulk_str("redis");

@@ -7,7 +7,7 @@ use crate::resp::{Args, Writer};
 
 /// The parsed arguments of CLIENT LIST.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListRequest {
+pub(crate) struct ListRequest {
     filter: Filter,
     /// The requested IDs. If not empty, clients are listed in this order, once per occurrence.
     ids: Vec<i64>,
@@ -15,13 +15,13 @@ pub struct ListRequest {
 
 impl ListRequest {
     /// Parses the arguments of CLIENT LIST.
-    pub fn parse(args: &Args<'_>, existing: &FilterContext<'_>) -> Result<ListRequest, Error> {
+    pub(crate) fn parse(args: &Args<'_>, existing: &FilterContext<'_>) -> Result<ListRequest, Error> {
         Filter::parse(args, Subcommand::List, existing).map(|(filter, ids)| ListRequest { filter, ids })
     }
 
     /// Renders the reply from the clients of all shards, oldest connection first. `me` is the ID of the calling client.
     /// Returns `None` if the lines for the requested IDs, which may repeat without limit, exceed `max_bytes`.
-    pub fn render(&self, mut clients: Vec<ClientInfo>, me: u64, max_bytes: usize) -> Option<String> {
+    pub(crate) fn render(&self, mut clients: Vec<ClientInfo>, me: u64, max_bytes: usize) -> Option<String> {
         clients.retain(|client| self.filter.matches(client, me));
         clients.sort_by_key(|client| client.id);
         let mut text = String::new();
@@ -42,7 +42,7 @@ impl ListRequest {
 
 /// The syntax used for CLIENT KILL, which determines its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KillForm {
+pub(crate) enum KillForm {
     /// `CLIENT KILL addr`.
     Address,
     /// `CLIENT KILL option value ...`.
@@ -51,14 +51,14 @@ pub enum KillForm {
 
 /// The parsed arguments of CLIENT KILL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KillRequest {
+pub(crate) struct KillRequest {
     pub form: KillForm,
     filter: Filter,
 }
 
 impl KillRequest {
     /// Parses the arguments of CLIENT KILL.
-    pub fn parse(args: &Args<'_>, existing: &FilterContext<'_>) -> Result<KillRequest, Error> {
+    pub(crate) fn parse(args: &Args<'_>, existing: &FilterContext<'_>) -> Result<KillRequest, Error> {
         match args.len() {
             ..3 => Err(Error::Syntax),
             3 => Ok(KillRequest { form: KillForm::Address, filter: Filter::of_address(args.get(2)) }),
@@ -69,12 +69,12 @@ impl KillRequest {
     }
 
     /// Returns whether to close `client`. `me` is the ID of the calling client.
-    pub fn matches(&self, client: &ClientInfo, me: u64) -> bool {
+    pub(crate) fn matches(&self, client: &ClientInfo, me: u64) -> bool {
         self.filter.matches(client, me)
     }
 
     /// Writes the reply. `killed` is the number of closed clients.
-    pub fn write_reply(&self, out: &mut Writer<'_>, killed: u64) {
+    pub(crate) fn write_reply(&self, out: &mut Writer<'_>, killed: u64) {
         match (self.form, killed) {
             (KillForm::Address, 0) => out.error("ERR No such client"),
             (KillForm::Address, _) => out.ok(),

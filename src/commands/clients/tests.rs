@@ -6,7 +6,7 @@ use crate::resp::{OwnedArgs, written};
 
 const EXISTING: FilterContext<'static> = FilterContext { databases: 16, is_user: &|user| user == b"default" };
 
-pub fn args(words: &[&str]) -> OwnedArgs {
+pub(super) fn args(words: &[&str]) -> OwnedArgs {
     words.iter().collect()
 }
 

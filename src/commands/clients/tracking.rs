@@ -8,7 +8,7 @@ use crate::tracking::{Mode, Settings};
 
 /// CLIENT TRACKING ON and its options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     bcast: bool,
     optin: bool,
     optout: bool,
@@ -17,24 +17,24 @@ pub struct Options {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub(crate) enum Wanted {
     On(Options),
     Off,
 }
 
 /// The parsed arguments of CLIENT TRACKING.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TrackingRequest {
+pub(crate) struct TrackingRequest {
     /// ID of the client that should receive the messages. Check that it exists before reporting any other error.
     pub redirect: Option<i64>,
     pub wanted: Result<Wanted, Error>,
 }
 
 /// The error for REDIRECT with an unknown client ID.
-pub const NO_SUCH_REDIRECT: Error = Error::text("ERR The client ID you want redirect to does not exist");
+pub(crate) const NO_SUCH_REDIRECT: Error = Error::text("ERR The client ID you want redirect to does not exist");
 
 impl TrackingRequest {
-    pub fn parse(args: &Args<'_>) -> TrackingRequest {
+    pub(crate) fn parse(args: &Args<'_>) -> TrackingRequest {
         let mut redirect = None;
         let wanted = parse(args, &mut redirect);
         TrackingRequest { redirect, wanted }
@@ -79,13 +79,13 @@ fn parse(args: &Args<'_>, redirect: &mut Option<i64>) -> Result<Wanted, Error> {
 
 impl Options {
     /// Returns whether the client tracks prefixes (BCAST), which cover keys on all shards.
-    pub fn is_broadcast(&self) -> bool {
+    pub(crate) fn is_broadcast(&self) -> bool {
         self.bcast
     }
 
     /// Returns the client's new settings. `before` holds its previous settings if tracking was on. The caller sets the
     /// redirect target.
-    pub fn apply(self, before: Option<&Settings>) -> Result<Settings, Error> {
+    pub(crate) fn apply(self, before: Option<&Settings>) -> Result<Settings, Error> {
         let mode = self.mode(before)?;
         let mut prefixes = before.map(|before| before.prefixes.clone()).unwrap_or_default();
         if mode == Mode::Broadcast {
@@ -167,7 +167,7 @@ const OPT_MODE_CONFLICT: Error = Error::text(
 );
 
 /// Handles CLIENT CACHING, which overrides the OPTIN or OPTOUT default for the next command.
-pub fn set_caching(word: &[u8], settings: Option<&mut Settings>) -> Result<(), Error> {
+pub(crate) fn set_caching(word: &[u8], settings: Option<&mut Settings>) -> Result<(), Error> {
     let Some(settings) = settings else {
         return Err(Error::text(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
@@ -188,7 +188,7 @@ pub fn set_caching(word: &[u8], settings: Option<&mut Settings>) -> Result<(), E
 }
 
 /// Returns the value for CLIENT GETREDIR and the `redir=` field of CLIENT LIST.
-pub fn redirection(settings: Option<&Settings>) -> i64 {
+pub(crate) fn redirection(settings: Option<&Settings>) -> i64 {
     match settings {
         None => -1,
         Some(settings) => settings.redirect.map_or(0, |redirect| redirect.id as i64),
@@ -196,7 +196,7 @@ pub fn redirection(settings: Option<&Settings>) -> i64 {
 }
 
 /// Writes the reply to CLIENT TRACKINGINFO.
-pub fn write_tracking_info(out: &mut Writer<'_>, settings: Option<&Settings>) {
+pub(crate) fn write_tracking_info(out: &mut Writer<'_>, settings: Option<&Settings>) {
     let mut flags = Vec::new();
     match settings {
         None => flags.push("off"),

@@ -6,22 +6,22 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 
 /// EXPIRE key seconds [NX | XX | GT | LT]
-pub fn expire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn expire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::Seconds, "expire")
 }
 
 /// PEXPIRE key milliseconds [NX | XX | GT | LT]
-pub fn pexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::Millis, "pexpire")
 }
 
 /// EXPIREAT key unix-time-seconds [NX | XX | GT | LT]
-pub fn expireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn expireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtSeconds, "expireat")
 }
 
 /// PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]
-pub fn pexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtMillis, "pexpireat")
 }
 
@@ -98,7 +98,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
 }
 
 /// PERSIST key
-pub fn persist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn persist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let expires = ctx.keys.expire_at_ms(key).flatten().is_some();
     if expires {
@@ -111,22 +111,22 @@ pub fn persist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// TTL key
-pub fn ttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn ttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, now_ms| rounded_seconds(at_ms.saturating_sub(now_ms)))
 }
 
 /// PTTL key
-pub fn pttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, now_ms| at_ms.saturating_sub(now_ms))
 }
 
 /// EXPIRETIME key
-pub fn expiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn expiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| rounded_seconds(at_ms))
 }
 
 /// PEXPIRETIME key
-pub fn pexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| at_ms)
 }
 

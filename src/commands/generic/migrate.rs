@@ -46,7 +46,7 @@ fn clauses(args: &Args<'_>) -> impl Iterator<Item = Clause> {
 
 /// MIGRATE host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS
 /// key [key ...]]
-pub struct Options {
+pub(crate) struct Options {
     /// The database number on the target, which validates it.
     pub database: i64,
     /// The maximum time without progress.
@@ -60,7 +60,7 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn parse(args: &Args<'_>) -> Result<Options, Error> {
+    pub(crate) fn parse(args: &Args<'_>) -> Result<Options, Error> {
         let (mut copy, mut replace, mut credentials, mut keys) = (false, false, 0..0, KEY..KEY + 1);
         for clause in clauses(args) {
             match clause {
@@ -79,18 +79,18 @@ impl Options {
 }
 
 /// Returns the key of a call without KEYS.
-pub fn single_key(args: &Args<'_>) -> Option<KeyRange> {
+pub(crate) fn single_key(args: &Args<'_>) -> Option<KeyRange> {
     (!matches!(clauses(args).last(), Some(Clause::Keys(_)))).then(|| KeyRange::one(KEY))
 }
 
 /// Returns the keys after KEYS.
-pub fn listed_keys(args: &Args<'_>) -> Option<KeyRange> {
+pub(crate) fn listed_keys(args: &Args<'_>) -> Option<KeyRange> {
     let Clause::Keys(keys) = clauses(args).last()? else { return None };
     KeyRange::consecutive(keys).filter(|_| args.get(KEY).is_empty())
 }
 
 /// Returns the indices of credentials, and of arguments that may be misplaced credentials, in ascending order.
-pub fn secrets(args: &Args<'_>) -> Vec<usize> {
+pub(crate) fn secrets(args: &Args<'_>) -> Vec<usize> {
     let hidden = clauses(args).flat_map(|clause| match clause {
         Clause::Auth(range) | Clause::Invalid(range) => range,
         Clause::Copy | Clause::Replace | Clause::Keys(_) => 0..0,

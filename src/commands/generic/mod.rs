@@ -6,11 +6,11 @@
 //! - `migrate`: the arguments of MIGRATE
 
 mod expire;
-pub mod migrate;
+pub(crate) mod migrate;
 mod transfer;
 
-pub use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};
-pub use transfer::{copy, copy_destination_db, dump, restore};
+pub(crate) use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};
+pub(crate) use transfer::{copy, copy_destination_db, dump, restore};
 
 use super::options::{database, int};
 use super::{Ctx, Error, Outcome, introspect, table};
@@ -21,7 +21,7 @@ use crate::resp::Args;
 const SAME_OBJECT: Error = Error::text("ERR source and destination objects are the same");
 
 /// DEL key [key ...]
-pub fn del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut removed = 0;
     for key in args.iter_from(1) {
         if ctx.keys.remove(key) {
@@ -35,26 +35,26 @@ pub fn del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// UNLINK key [key ...]
-pub fn unlink(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn unlink(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     del(ctx, args)
 }
 
 /// EXISTS key [key ...]
-pub fn exists(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn exists(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let found = args.iter_from(1).filter(|key| ctx.keys.exists(key)).count();
     ctx.out.int(found as i64);
     Ok(())
 }
 
 /// TOUCH key [key ...]
-pub fn touch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn touch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let found = args.iter_from(1).filter(|key| ctx.keys.touch(key)).count();
     ctx.out.int(found as i64);
     Ok(())
 }
 
 /// TYPE key
-pub fn type_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn type_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     // `exists` counts a keyspace hit or miss, which `kind` does not.
     let kind = if ctx.keys.exists(key) { ctx.keys.kind(key) } else { None };
@@ -63,7 +63,7 @@ pub fn type_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// RENAME key newkey
-pub fn rename(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn rename(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
     require_key(ctx, from)?;
     // The lookup removes the destination key if it has expired.
@@ -74,7 +74,7 @@ pub fn rename(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// RENAMENX key newkey
-pub fn renamenx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn renamenx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
     require_key(ctx, from)?;
     let free = ctx.keys.kind(to).is_none();
@@ -103,12 +103,12 @@ fn move_value(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) {
 }
 
 /// Returns the destination database of a MOVE.
-pub fn move_destination_db(args: &Args<'_>) -> Option<usize> {
+pub(crate) fn move_destination_db(args: &Args<'_>) -> Option<usize> {
     database(usize::MAX, args.get(2)).ok()
 }
 
 /// MOVE key db
-pub fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let target = database(ctx.keys.databases(), args.get(2))?;
     if target == ctx.keys.db() {
@@ -142,7 +142,7 @@ fn reply_with_metadata(
 }
 
 /// OBJECT ENCODING key
-pub fn object_encoding(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn object_encoding(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_metadata(ctx, args, |ctx, meta| {
         ctx.out.bulk_str(meta.encoding);
         Ok(())
@@ -150,7 +150,7 @@ pub fn object_encoding(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// OBJECT FREQ key
-pub fn object_freq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn object_freq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_metadata(ctx, args, |ctx, meta| {
         if !ctx.keys.is_lfu() {
             return Err(Error::text(
@@ -164,7 +164,7 @@ pub fn object_freq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// OBJECT IDLETIME key
-pub fn object_idletime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn object_idletime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_metadata(ctx, args, |ctx, meta| {
         if ctx.keys.is_lfu() {
             return Err(Error::text(
@@ -178,7 +178,7 @@ pub fn object_idletime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// OBJECT REFCOUNT key. Always replies 1, because keys never share values.
-pub fn object_refcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn object_refcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_metadata(ctx, args, |ctx, _| {
         ctx.out.int(1);
         Ok(())
@@ -186,7 +186,7 @@ pub fn object_refcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// OBJECT HELP
-pub fn object_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
+pub(crate) fn object_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
     let object = table::find("object").ok_or(Error::Syntax)?;
     introspect::write_help(object, &mut ctx.out);
     Ok(())
@@ -194,7 +194,7 @@ pub fn object_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
 
 /// MEMORY USAGE key [SAMPLES count]. The size is not estimated from samples, so the count is validated and then
 /// ignored.
-pub fn memory_usage(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn memory_usage(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for i in (3..args.len()).step_by(2) {
         let samples = args.opt(i + 1).filter(|_| args.is(i, "samples")).ok_or(Error::Syntax)?;
         if int(samples)? < 0 {

@@ -19,7 +19,7 @@ enum IfExists {
 }
 
 /// COPY source destination [DB destination-db] [REPLACE]
-pub fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
     let (target, existing) = copy_options(ctx.keys.databases(), ctx.keys.db(), args)?;
     if target == ctx.keys.db() && from == to {
@@ -38,7 +38,7 @@ pub fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Returns the destination database of a COPY that runs in database `db`.
-pub fn copy_destination_db(args: &Args<'_>, db: usize) -> usize {
+pub(crate) fn copy_destination_db(args: &Args<'_>, db: usize) -> usize {
     copy_options(usize::MAX, db, args).map_or(db, |(target, _)| target)
 }
 
@@ -60,7 +60,7 @@ fn copy_options(databases: usize, db: usize, args: &Args<'_>) -> Result<(usize, 
 }
 
 /// DUMP key
-pub fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let copied = if ctx.keys.touch(key) { ctx.keys.copy(key) } else { None };
     match copied {
@@ -143,7 +143,7 @@ fn propagate_restore(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &RestoreOption
 }
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
-pub fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = RestoreOptions::parse(args)?;
     if options.existing == IfExists::Keep && ctx.keys.kind(key).is_some() {

@@ -5,8 +5,8 @@
 
 mod search;
 
-pub use search::{georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore};
-pub use search::{georadius_store_key, georadiusbymember_store_key};
+pub(crate) use search::{georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore};
+pub(crate) use search::{georadius_store_key, georadiusbymember_store_key};
 
 use super::zset::{Conditions, Pairs, add, lookup};
 use super::{Ctx, Error, Outcome};
@@ -62,7 +62,7 @@ fn write_point(out: &mut Writer<'_>, point: Point) {
 }
 
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]
-pub fn geoadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn geoadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut conditions = Conditions::default();
     let mut at = 2;
     while at < args.len() {
@@ -104,7 +104,7 @@ fn propagate(ctx: &mut Ctx<'_>, args: &Args<'_>, at: usize, scores: &[f64]) {
 }
 
 /// GEOPOS key [member [member ...]]
-pub fn geopos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn geopos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let set = lookup(&mut ctx.keys, args.get(1))?;
     ctx.out.array(args.len() - 2);
     for member in args.iter_from(2) {
@@ -117,7 +117,7 @@ pub fn geopos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// GEOHASH key [member [member ...]]
-pub fn geohash(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn geohash(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let set = lookup(&mut ctx.keys, args.get(1))?;
     ctx.out.array(args.len() - 2);
     for member in args.iter_from(2) {
@@ -130,7 +130,7 @@ pub fn geohash(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// GEODIST key member1 member2 [M | KM | FT | MI]
-pub fn geodist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn geodist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let unit = match args.len() {
         0..=4 => Unit::Metres,
         5 => unit(args.get(4))?,

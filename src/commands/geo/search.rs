@@ -101,12 +101,12 @@ const RADIUS_OPTIONS: usize = 6;
 const MEMBER_OPTIONS: usize = 5;
 
 /// Returns the destination key of GEORADIUS.
-pub fn georadius_store_key(args: &Args<'_>) -> Option<KeyRange> {
+pub(crate) fn georadius_store_key(args: &Args<'_>) -> Option<KeyRange> {
     StoreOption::find(args, RADIUS_OPTIONS).map(|stored| KeyRange::one(stored.key))
 }
 
 /// Returns the destination key of GEORADIUSBYMEMBER.
-pub fn georadiusbymember_store_key(args: &Args<'_>) -> Option<KeyRange> {
+pub(crate) fn georadiusbymember_store_key(args: &Args<'_>) -> Option<KeyRange> {
     StoreOption::find(args, MEMBER_OPTIONS).map(|stored| KeyRange::one(stored.key))
 }
 
@@ -420,32 +420,32 @@ fn reply(out: &mut Writer<'_>, found: &[Hit<'_>], request: &Request<'_>, unit: U
 /// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude
 /// BYRADIUS radius M | KM | FT | MI | BYBOX width height M | KM | FT | MI
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
-pub fn geosearch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn geosearch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, SearchSyntax::Search, Target::Reply)
 }
 
 /// GEOSEARCHSTORE destination source, followed by the arguments of GEOSEARCH and an optional STOREDIST.
-pub fn geosearchstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn geosearchstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, SearchSyntax::Search, Target::First)
 }
 
 /// GEORADIUS key longitude latitude radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
 /// [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]
-pub fn georadius(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn georadius(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, SearchSyntax::Radius, Target::Option)
 }
 
 /// GEORADIUS_RO: GEORADIUS without STORE and STOREDIST.
-pub fn georadius_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn georadius_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, SearchSyntax::Radius, Target::Reply)
 }
 
 /// GEORADIUSBYMEMBER key member radius M | KM | FT | MI, followed by the options of GEORADIUS.
-pub fn georadiusbymember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn georadiusbymember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, SearchSyntax::RadiusByMember, Target::Option)
 }
 
 /// GEORADIUSBYMEMBER_RO: GEORADIUSBYMEMBER without STORE and STOREDIST.
-pub fn georadiusbymember_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn georadiusbymember_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, SearchSyntax::RadiusByMember, Target::Reply)
 }

@@ -17,7 +17,7 @@ enum DraftEncoding<'a> {
 }
 
 /// The hash that a command is modifying.
-pub struct Draft<'a> {
+pub(super) struct Draft<'a> {
     form: DraftEncoding<'a>,
     limits: Limits,
     changed: bool,
@@ -25,7 +25,7 @@ pub struct Draft<'a> {
 
 /// The effect of a command on the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyEffect {
+pub(super) enum KeyEffect {
     Unchanged,
     Changed,
     /// The last field was removed, so the key was deleted.
@@ -34,7 +34,7 @@ pub enum KeyEffect {
 
 impl Draft<'_> {
     /// Converts to the full encoding up front if `fields` fields, or one of `texts`, would exceed the compact limits.
-    pub fn reserve<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
+    pub(super) fn reserve<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
         let fits = self.limits.allow_fields(fields) && texts.all(|text| text.len() <= self.limits.max_bytes);
         if !fits {
             self.grow();
@@ -48,7 +48,7 @@ impl Draft<'_> {
     }
 
     /// Returns the current metadata of a field, or `None` if it does not exist.
-    pub fn field_state(&self, field: &[u8]) -> Option<FieldState> {
+    pub(super) fn field_state(&self, field: &[u8]) -> Option<FieldState> {
         match &self.form {
             DraftEncoding::Compact(bytes) => compact::field_state(bytes, field),
             DraftEncoding::Grown(full) => full.field_state(field),
@@ -57,7 +57,7 @@ impl Draft<'_> {
     }
 
     /// Passes the value of a field to `read`, even if it has expired.
-    pub fn value<R>(&self, field: &[u8], read: impl FnOnce(Option<&[u8]>) -> R) -> R {
+    pub(super) fn value<R>(&self, field: &[u8], read: impl FnOnce(Option<&[u8]>) -> R) -> R {
         match &self.form {
             DraftEncoding::Compact(bytes) => match compact::get(bytes, field, 0) {
                 Some(item) => read(Some(item.text(&mut [0; _]))),
@@ -69,7 +69,7 @@ impl Draft<'_> {
     }
 
     /// Sets a field. Returns its previous metadata, or `None` if it is new.
-    pub fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
+    pub(super) fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
         self.changed = true;
         if let DraftEncoding::Compact(bytes) = &mut self.form {
             if self.limits.allow(field, value) {
@@ -96,7 +96,7 @@ impl Draft<'_> {
     }
 
     /// Deletes a field. Returns whether it existed.
-    pub fn delete(&mut self, field: &[u8]) -> bool {
+    pub(super) fn delete(&mut self, field: &[u8]) -> bool {
         let prior = match &mut self.form {
             DraftEncoding::Compact(bytes) => compact::delete(bytes, field),
             DraftEncoding::Grown(full) => full.delete(field),
@@ -107,7 +107,7 @@ impl Draft<'_> {
     }
 
     /// Sets or clears the expiry of a field. Returns whether the field exists.
-    pub fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> bool {
+    pub(super) fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> bool {
         let prior = match &mut self.form {
             DraftEncoding::Compact(bytes) => compact::set_expiry(bytes, field, expire_at_ms),
             DraftEncoding::Grown(full) => full.set_expiry(field, expire_at_ms),

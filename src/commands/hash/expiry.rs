@@ -10,22 +10,22 @@ use crate::resp::Args;
 use crate::types::hash::{FieldState, Hash};
 
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub fn hexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::Seconds, "hexpire")
 }
 
 /// HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub fn hpexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hpexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::Millis, "hpexpire")
 }
 
 /// HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub fn hexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtSeconds, "hexpireat")
 }
 
 /// HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]
-pub fn hpexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hpexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtMillis, "hpexpireat")
 }
 
@@ -62,11 +62,11 @@ pub(super) struct ChangedFields<'a> {
 }
 
 impl<'a> ChangedFields<'a> {
-    pub fn new(ctx: &Ctx<'_>) -> Self {
+    pub(super) fn new(ctx: &Ctx<'_>) -> Self {
         Self { count: 0, fields: Vec::new(), collects_fields: ctx.propagates() }
     }
 
-    pub fn add(&mut self, field: &'a [u8]) {
+    pub(super) fn add(&mut self, field: &'a [u8]) {
         self.count += 1;
         if self.collects_fields {
             self.fields.push(field);
@@ -128,7 +128,7 @@ fn expire_field(hash: &mut Draft<'_>, field: &[u8], at_ms: u64, options: &Expire
 }
 
 /// HPERSIST key FIELDS numfields field [field ...]
-pub fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
@@ -154,22 +154,22 @@ pub fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// HTTL key FIELDS numfields field [field ...]
-pub fn httl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn httl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, now_ms| at_ms.saturating_sub(now_ms).div_ceil(1000))
 }
 
 /// HPTTL key FIELDS numfields field [field ...]
-pub fn hpttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hpttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, now_ms| at_ms.saturating_sub(now_ms))
 }
 
 /// HEXPIRETIME key FIELDS numfields field [field ...]
-pub fn hexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| at_ms.div_ceil(1000))
 }
 
 /// HPEXPIRETIME key FIELDS numfields field [field ...]
-pub fn hpexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hpexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| at_ms)
 }
 

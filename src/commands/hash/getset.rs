@@ -16,7 +16,7 @@ fn write_field(hash: &Draft<'_>, out: &mut Writer<'_>, field: &[u8]) {
 }
 
 /// HGETDEL key FIELDS numfields field [field ...]
-pub fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
@@ -47,7 +47,7 @@ enum AfterRead {
 
 /// HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]
 /// FIELDS numfields field [field ...]
-pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
     let (then, at) = match TimeForm::from_word(args.get(2)) {
@@ -94,7 +94,7 @@ pub fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds |
 /// KEEPTTL] FIELDS numfields field value [field value ...]
-pub fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = AddOptions::parse(args, &FIELDS, ctx.keys.now_ms())?;
     let ending = match options.lifetime {

@@ -16,10 +16,10 @@ mod getset;
 mod random;
 mod write;
 
-pub use expiry::{hexpire, hexpireat, hexpiretime, hpersist, hpexpire, hpexpireat, hpexpiretime, hpttl, httl};
-pub use getset::{hgetdel, hgetex, hsetex};
-pub use random::hrandfield;
-pub use write::{hdel, hincrby, hincrbyfloat, hmset, hset, hsetnx};
+pub(crate) use expiry::{hexpire, hexpireat, hexpiretime, hpersist, hpexpire, hpexpireat, hpexpiretime, hpttl, httl};
+pub(crate) use getset::{hgetdel, hgetex, hsetex};
+pub(crate) use random::hrandfield;
+pub(crate) use write::{hdel, hincrby, hincrbyfloat, hmset, hset, hsetnx};
 
 use super::scan_options::{self, ScanOptions, ScanPayload};
 use super::{Ctx, Error, Outcome};
@@ -115,22 +115,22 @@ fn write_value(out: &mut Writer<'_>, value: Option<Value<'_>>) {
 }
 
 /// HGET key field
-pub fn hget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_value(ctx, args, write_value)
 }
 
 /// HEXISTS key field
-pub fn hexists(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hexists(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_value(ctx, args, |out, value| out.int(value.is_some() as i64))
 }
 
 /// HSTRLEN key field
-pub fn hstrlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hstrlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_value(ctx, args, |out, value| out.int(value.map_or(0, Value::len) as i64))
 }
 
 /// HMGET key field [field ...]
-pub fn hmget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hmget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.expire_fields(args.get(1), args.iter_from(2));
     let hash = ctx.keys.collection::<Hash>(args.get(1))?;
@@ -142,7 +142,7 @@ pub fn hmget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// HLEN key
-pub fn hlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.keys.expire_fields(args.get(1), std::iter::empty());
     let len = match ctx.keys.collection::<Hash>(args.get(1))? {
         None => 0,
@@ -154,7 +154,7 @@ pub fn hlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// HGETALL key
-pub fn hgetall(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hgetall(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_all(
         ctx,
         args,
@@ -167,12 +167,12 @@ pub fn hgetall(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// HKEYS key
-pub fn hkeys(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hkeys(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_all(ctx, args, |out, fields| out.array(fields), |out, field, _| field.write(out))
 }
 
 /// HVALS key
-pub fn hvals(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hvals(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_all(ctx, args, |out, fields| out.array(fields), |out, _, value| value.write(out))
 }
 
@@ -194,7 +194,7 @@ fn reply_with_all(
 }
 
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
-pub fn hscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let cursor = scan_options::cursor(args)?;
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.expire_fields(args.get(1), std::iter::empty());

@@ -40,7 +40,7 @@ impl ReplyContent {
 }
 
 /// HRANDFIELD key [count [WITHVALUES]]
-pub fn hrandfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hrandfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     if args.len() > 2 {
         return reply_with_count(ctx, args);

@@ -8,14 +8,14 @@ use crate::types::long_double::LongDouble;
 use crate::types::numbers::parse_i64;
 
 /// HSET key field value [field value ...]
-pub fn hset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let created = set_pairs(ctx, args, "hset")?;
     ctx.out.int(created as i64);
     Ok(())
 }
 
 /// HMSET key field value [field value ...]
-pub fn hmset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hmset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_pairs(ctx, args, "hmset")?;
     ctx.out.ok();
     Ok(())
@@ -41,7 +41,7 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: &Args<'_>, command: &str) -> Result<usize,
 }
 
 /// HSETNX key field value
-pub fn hsetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hsetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, field) = (args.get(1), args.get(2));
     let (sets, _) = ctx.change_hash(key, std::iter::once(field), |hash, _| {
         let sets = hash.field_state(field).is_none();
@@ -59,7 +59,7 @@ pub fn hsetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// HDEL key field [field ...]
-pub fn hdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let (deleted, effect) = ctx.change_hash(key, args.iter_from(2), |hash, _| {
         Ok(args.iter_from(2).filter(|field| hash.delete(field)).count())
@@ -73,7 +73,7 @@ pub fn hdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// HINCRBY key field increment
-pub fn hincrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hincrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, field) = (args.get(1), args.get(2));
     let increment = int(args.get(3))?;
     let (sum, _) = ctx.change_hash(key, std::iter::once(field), |hash, _| {
@@ -90,7 +90,7 @@ pub fn hincrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// HINCRBYFLOAT key field increment
-pub fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, field) = (args.get(1), args.get(2));
     let increment = LongDouble::parse(args.get(3)).ok_or(Error::NotFloat)?;
     if !increment.is_finite() {

@@ -36,7 +36,7 @@ impl Ctx<'_> {
 }
 
 /// PFADD key [element [element ...]]
-pub fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let sparse_max_bytes = ctx.encodings.hll_sparse_max_bytes;
     let changes = match ctx.keys.string_for_write(key)? {
@@ -99,7 +99,7 @@ fn add(value: &mut Vec<u8>, args: &Args<'_>, sparse_max_bytes: usize) -> Result<
 }
 
 /// PFCOUNT key [key ...]
-pub fn pfcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pfcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if args.len() > 2 {
         let union = union_of(ctx, args)?;
         ctx.out.int(union.count() as i64);
@@ -140,7 +140,7 @@ fn union_of(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Result<Union, Error> {
 }
 
 /// PFMERGE destkey [sourcekey [sourcekey ...]]
-pub fn pfmerge(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pfmerge(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let union = union_of(ctx, args)?;
     with_scratch(|scratch| {
@@ -158,7 +158,7 @@ pub fn pfmerge(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key
-pub fn pfdebug(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn pfdebug(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const NO_KEY: Error = Error::text("ERR The specified key does not exist");
     let key = args.get(2);
     let value = ctx.keys.string_for_write(key)?.ok_or(NO_KEY)?;
@@ -200,7 +200,7 @@ fn make_dense(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
 }
 
 /// PFSELFTEST
-pub fn pfselftest(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Outcome {
+pub(crate) fn pfselftest(ctx: &mut Ctx<'_>, _: &Args<'_>) -> Outcome {
     match hll::self_test(ctx.keys.random_u64()) {
         Ok(()) => ctx.out.ok(),
         Err(what) => return Err(Error::with(format!("ERR TESTFAILED {what}"))),

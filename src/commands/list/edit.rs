@@ -11,7 +11,7 @@ use crate::types::lazy_free;
 use crate::types::list::{List, Side, compact};
 
 /// LSET key index element
-pub fn lset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, text) = (args.get(1), args.get(3));
     let len = len_for_write(ctx, key)?.ok_or(Error::NoSuchKey)?;
     let index = int(args.get(2))?;
@@ -37,7 +37,7 @@ pub fn lset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// LINSERT key <BEFORE | AFTER> pivot element
-pub fn linsert(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn linsert(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let pivot_offset = match args.get(2) {
         word if word.eq_ignore_ascii_case(b"after") => 1,
         word if word.eq_ignore_ascii_case(b"before") => 0,
@@ -78,7 +78,7 @@ pub fn linsert(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// LREM key count element
-pub fn lrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let count = int(args.get(2))?;
     let (key, text) = (args.get(1), args.get(3));
     let side = if count < 0 { Side::Back } else { Side::Front };
@@ -107,7 +107,7 @@ pub fn lrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// LTRIM key start stop
-pub fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (start, end) = (int(args.get(2))?, int(args.get(3))?);
     let key = args.get(1);
     if let Some(len) = len_for_write(ctx, key)? {

@@ -17,11 +17,11 @@ mod push;
 mod search;
 mod transfer;
 
-pub use edit::{linsert, lrem, lset, ltrim};
-pub use pop::{blmpop, blpop, brpop, lmpop, lpop, rpop};
-pub use push::{lpush, lpushx, rpush, rpushx};
-pub use search::lpos;
-pub use transfer::{blmove, brpoplpush, lmove, rpoplpush};
+pub(crate) use edit::{linsert, lrem, lset, ltrim};
+pub(crate) use pop::{blmpop, blpop, brpop, lmpop, lpop, rpop};
+pub(crate) use push::{lpush, lpushx, rpush, rpushx};
+pub(crate) use search::lpos;
+pub(crate) use transfer::{blmove, brpoplpush, lmove, rpoplpush};
 
 use std::ops::Range;
 
@@ -159,14 +159,14 @@ fn pack_if_small(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8]) -> O
 }
 
 /// LLEN key
-pub fn llen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn llen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let len = ctx.keys.collection::<List>(args.get(1))?.map_or(0, |list| len_of(&list));
     ctx.out.int(len as i64);
     Ok(())
 }
 
 /// LINDEX key index
-pub fn lindex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lindex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let Some(list) = ctx.keys.collection::<List>(args.get(1))? else {
         ctx.out.null();
         return Ok(());
@@ -184,7 +184,7 @@ pub fn lindex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// LRANGE key start stop
-pub fn lrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (start, end) = (int(args.get(2))?, int(args.get(3))?);
     let Some(list) = ctx.keys.collection::<List>(args.get(1))? else {
         ctx.out.array(0);

@@ -97,12 +97,12 @@ fn pop_command(ctx: &mut Ctx<'_>, args: &Args<'_>, side: Side, name: &str) -> Ou
 }
 
 /// LPOP key [count]
-pub fn lpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     pop_command(ctx, args, Side::Front, "lpop")
 }
 
 /// RPOP key [count]
-pub fn rpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn rpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     pop_command(ctx, args, Side::Back, "rpop")
 }
 
@@ -158,7 +158,7 @@ fn pop_command_name(side: Side) -> &'static [u8] {
 }
 
 /// LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]
-pub fn lmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let wanted = parse_multi_pop(args, 1)?;
     if !pop_several(ctx, args, &wanted, wanted.keys.clone())? {
         ctx.out.null_array();
@@ -167,7 +167,7 @@ pub fn lmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]
-pub fn blmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn blmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let wanted = parse_multi_pop(args, 2)?;
     let until_ms = deadline_from_seconds(args.get(1), ctx.keys.now_ms())?;
     let candidates = ctx.candidates(wanted.keys.clone());
@@ -196,11 +196,11 @@ fn blocking_pop(ctx: &mut Ctx<'_>, args: &Args<'_>, side: Side) -> Outcome {
 }
 
 /// BLPOP key [key ...] timeout
-pub fn blpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn blpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     blocking_pop(ctx, args, Side::Front)
 }
 
 /// BRPOP key [key ...] timeout
-pub fn brpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn brpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     blocking_pop(ctx, args, Side::Back)
 }

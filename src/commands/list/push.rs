@@ -61,21 +61,21 @@ fn push_all(ctx: &mut Ctx<'_>, args: &Args<'_>, side: Side, missing: IfMissing) 
 }
 
 /// LPUSH key element [element ...]
-pub fn lpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     push_all(ctx, args, Side::Front, IfMissing::Create)
 }
 
 /// RPUSH key element [element ...]
-pub fn rpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn rpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     push_all(ctx, args, Side::Back, IfMissing::Create)
 }
 
 /// LPUSHX key element [element ...]
-pub fn lpushx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lpushx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     push_all(ctx, args, Side::Front, IfMissing::Leave)
 }
 
 /// RPUSHX key element [element ...]
-pub fn rpushx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn rpushx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     push_all(ctx, args, Side::Back, IfMissing::Leave)
 }

@@ -57,7 +57,7 @@ fn parse_search(args: &Args<'_>) -> Result<Search, Error> {
 }
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
-pub fn lpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let search = parse_search(args)?;
     let text = args.get(2);
     let Some(list) = ctx.keys.collection::<List>(args.get(1))? else {

@@ -88,7 +88,7 @@ fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: Ends) -> Outcome {
 }
 
 /// LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>
-pub fn lmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ends = Ends::of(args)?;
     if !transfer(ctx, args, ends)? {
         ctx.out.null();
@@ -97,7 +97,7 @@ pub fn lmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// RPOPLPUSH source destination
-pub fn rpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn rpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if !transfer(ctx, args, RIGHT_TO_LEFT)? {
         ctx.out.null();
     }
@@ -115,7 +115,7 @@ fn wait(ctx: &mut Ctx<'_>, until_ms: Option<u64>) {
 }
 
 /// BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout
-pub fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ends = Ends::of(args)?;
     let until_ms = deadline_from_seconds(args.get(5), ctx.keys.now_ms())?;
     if transfer(ctx, args, ends)? {
@@ -128,7 +128,7 @@ pub fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// BRPOPLPUSH source destination timeout
-pub fn brpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn brpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let until_ms = deadline_from_seconds(args.get(3), ctx.keys.now_ms())?;
     if transfer(ctx, args, RIGHT_TO_LEFT)? {
         ctx.propagate_as(&[b"RPOPLPUSH", args.get(SOURCE), args.get(DESTINATION)]);

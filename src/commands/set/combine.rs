@@ -57,7 +57,7 @@ fn intersection<'k>(sets: &[SetRef<'k>]) -> impl Iterator<Item = Item<'k>> {
 }
 
 /// SINTER key [key ...]
-pub fn sinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let sets = smallest_first(&mut ctx.keys, args, 1, args.len() - 1)?.unwrap_or_default();
     if let [set] = sets[..] {
         ctx.out.set(set.len());
@@ -76,12 +76,12 @@ pub fn sinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SMEMBERS key
-pub fn smembers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn smembers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     sinter(ctx, args)
 }
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
-pub fn sintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const TOO_FEW: Error = Error::text("ERR numkeys should be greater than 0");
     const NEGATIVE: Error = Error::text("ERR LIMIT can't be negative");
     let count = int(args.get(1)).ok().filter(|count| *count > 0).ok_or(TOO_FEW)? as usize;
@@ -101,7 +101,7 @@ pub fn sintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SINTERSTORE destination key [key ...]
-pub fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = &ctx.encodings.set;
     let sets = smallest_first(&mut ctx.keys, args, 2, args.len() - 2)?.unwrap_or_default();
     let mut result = match sets.first() {
@@ -142,7 +142,7 @@ fn to_intset_if_possible(draft: Draft, limits: &Limits) -> Draft {
 }
 
 /// SUNION key [key ...]
-pub fn sunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let existing = existing_sets(&mut ctx.keys, args, 1, args.len() - 1)?;
     let sets = sets_at(&ctx.keys, &existing);
     if sets.len() > MAX_PROBED_SETS {
@@ -172,7 +172,7 @@ fn union(sets: &[SetRef<'_>], limits: &Limits) -> Draft {
 }
 
 /// SUNIONSTORE destination key [key ...]
-pub fn sunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let existing = existing_sets(&mut ctx.keys, args, 2, args.len() - 2)?;
     let sets = sets_at(&ctx.keys, &existing);
     let all = union(&sets, &ctx.encodings.set);
@@ -239,7 +239,7 @@ impl<'k> Difference<'k> {
 }
 
 /// SDIFF key [key ...]
-pub fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 1)?;
     if difference.should_subtract() {
         write_all(&mut ctx.out, &difference.result(&ctx.encodings.set));
@@ -257,7 +257,7 @@ pub fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SDIFFSTORE destination key [key ...]
-pub fn sdiffstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sdiffstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 2)?;
     let result = difference.result(&ctx.encodings.set);
     if difference.from.has_expiries() || depends_on_time(&difference.others) {

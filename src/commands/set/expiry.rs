@@ -40,22 +40,22 @@ pub(super) fn change_expiries<R>(
 }
 
 /// SEXPIRE key seconds [NX | XX | GT | LT] MEMBERS nummembers member [member ...]
-pub fn sexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::Seconds, "sexpire")
 }
 
 /// SPEXPIRE key milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member ...]
-pub fn spexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn spexpire(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::Millis, "spexpire")
 }
 
 /// SEXPIREAT key unix-time-seconds [NX | XX | GT | LT] MEMBERS nummembers member [member ...]
-pub fn sexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtSeconds, "sexpireat")
 }
 
 /// SPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] MEMBERS nummembers member [member ...]
-pub fn spexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn spexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtMillis, "spexpireat")
 }
 
@@ -87,7 +87,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
 }
 
 /// SPERSIST key MEMBERS nummembers member [member ...]
-pub fn spersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn spersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Set>(key)?;
     let first = MEMBERS.first(args, 2)?;
@@ -113,7 +113,7 @@ pub fn spersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// SADDEX key [MNX | MXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds |
 /// KEEPTTL] MEMBERS nummembers member [member ...]
-pub fn saddex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn saddex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let options = AddOptions::parse(args, &MEMBERS, ctx.keys.now_ms())?;
     ctx.keys.expire_fields(key, options.fields());
@@ -190,22 +190,22 @@ fn count_and_propagate(ctx: &mut Ctx<'_>, head: &[&[u8]], members: &BTreeSet<&[u
 }
 
 /// STTL key MEMBERS nummembers member [member ...]
-pub fn sttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, now_ms| at_ms.saturating_sub(now_ms).div_ceil(1000))
 }
 
 /// SPTTL key MEMBERS nummembers member [member ...]
-pub fn spttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn spttl(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, now_ms| at_ms.saturating_sub(now_ms))
 }
 
 /// SEXPIRETIME key MEMBERS nummembers member [member ...]
-pub fn sexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| at_ms.div_ceil(1000))
 }
 
 /// SPEXPIRETIME key MEMBERS nummembers member [member ...]
-pub fn spexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn spexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_expiry(ctx, args, |at_ms, _| at_ms)
 }
 

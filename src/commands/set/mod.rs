@@ -15,9 +15,11 @@ mod combine;
 mod expiry;
 mod random;
 
-pub use combine::{sdiff, sdiffstore, sinter, sintercard, sinterstore, smembers, sunion, sunionstore};
-pub use expiry::{saddex, sexpire, sexpireat, sexpiretime, spersist, spexpire, spexpireat, spexpiretime, spttl, sttl};
-pub use random::{spop, srandmember};
+pub(crate) use combine::{sdiff, sdiffstore, sinter, sintercard, sinterstore, smembers, sunion, sunionstore};
+pub(crate) use expiry::{
+    saddex, sexpire, sexpireat, sexpiretime, spersist, spexpire, spexpireat, spexpiretime, spttl, sttl,
+};
+pub(crate) use random::{spop, srandmember};
 
 use super::scan_options::{self, ScanOptions, ScanPayload};
 use super::scratch::with_scratch;
@@ -169,7 +171,7 @@ fn remove<'m>(
 }
 
 /// SADD key member [member ...]
-pub fn sadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.expire_fields(key, args.iter_from(2));
     let added = add(&mut ctx.keys, &ctx.encodings.set, key, args.iter_from(2))?;
@@ -182,7 +184,7 @@ pub fn sadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SREM key member [member ...]
-pub fn srem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn srem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.expire_fields(key, args.iter_from(2));
     let removed = remove(&mut ctx.keys, key, args.iter_from(2))?;
@@ -203,7 +205,7 @@ fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], removed: Removed) {
 }
 
 /// SMOVE source destination member
-pub fn smove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn smove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const MEMBER: usize = 3;
     let (source, destination) = (args.get(1), args.get(2));
     ctx.keys.expire_fields(source, args.iter_from(MEMBER));
@@ -239,21 +241,21 @@ pub fn smove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SCARD key
-pub fn scard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn scard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let len = expire_and_read(&mut ctx.keys, args.get(1))?.map_or(0, SetRef::len);
     ctx.out.int(len as i64);
     Ok(())
 }
 
 /// SISMEMBER key member
-pub fn sismember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sismember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let is_member = expire_and_read(&mut ctx.keys, args.get(1))?.is_some_and(|set| set.contains(args.get(2)));
     ctx.out.int(is_member.into());
     Ok(())
 }
 
 /// SMISMEMBER key member [member ...]
-pub fn smismember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn smismember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let set = expire_and_read(&mut ctx.keys, args.get(1))?;
     ctx.out.array(args.len() - 2);
     for member in args.iter_from(2) {
@@ -263,7 +265,7 @@ pub fn smismember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SSCAN key cursor [MATCH pattern] [COUNT count]
-pub fn sscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let cursor = scan_options::cursor(args)?;
     let Some(set) = expire_and_read(&mut ctx.keys, args.get(1))? else {
         scan_options::reply_empty(&mut ctx.out);

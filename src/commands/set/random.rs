@@ -24,7 +24,7 @@ const LIST_ALL_RATIO: usize = 3;
 const COPY_UNEXPIRED_RATIO: usize = 8;
 
 /// SPOP key [count]
-pub fn spop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn spop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const NEGATIVE: Error = Error::text("ERR value is out of range, must be positive");
     let key = args.get(1);
     ctx.keys.expire_fields(key, std::iter::empty());
@@ -213,7 +213,7 @@ fn pop_all_but(ctx: &mut Ctx<'_>, key: &[u8], staying: usize) -> Outcome {
 }
 
 /// SRANDMEMBER key [count]
-pub fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let mut rng = ctx.keys.rng();
     match args.len() {

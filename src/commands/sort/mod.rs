@@ -28,13 +28,13 @@ use crate::types::{Kind, Object, zset};
 
 /// A list of optional byte strings, stored in one buffer.
 #[derive(Clone, Debug, Default)]
-pub struct StringList {
+pub(crate) struct StringList {
     bytes: Vec<u8>,
     spans: Vec<Option<Range<usize>>>,
 }
 
 impl StringList {
-    pub fn push(&mut self, text: Option<&[u8]>) {
+    pub(crate) fn push(&mut self, text: Option<&[u8]>) {
         let start = self.bytes.len();
         let span = text.map(|text| {
             self.bytes.extend_from_slice(text);
@@ -49,7 +49,7 @@ impl StringList {
     }
 
     /// Merges the results of separate lookups. `places` gives the (part, index) source of each string in the result.
-    pub fn gather(parts: &[StringList], places: &[(usize, usize)]) -> StringList {
+    pub(crate) fn gather(parts: &[StringList], places: &[(usize, usize)]) -> StringList {
         let mut bytes = Vec::with_capacity(parts.iter().map(StringList::bytes).sum());
         let mut starts = Vec::with_capacity(parts.len());
         for part in parts {
@@ -67,17 +67,17 @@ impl StringList {
         self.push(Some(item.text(&mut [0; _])));
     }
 
-    pub fn get(&self, index: usize) -> Option<&[u8]> {
+    pub(crate) fn get(&self, index: usize) -> Option<&[u8]> {
         self.spans[index].clone().map(|span| &self.bytes[span])
     }
 
     #[allow(clippy::len_without_is_empty)] // no caller needs it
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.spans.len()
     }
 
     /// Returns the total size of all strings.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
@@ -87,19 +87,19 @@ impl StringList {
     }
 
     /// Returns the string at `index`, for lists that have no missing strings.
-    pub fn element(&self, index: usize) -> &[u8] {
+    pub(crate) fn element(&self, index: usize) -> &[u8] {
         self.get(index).unwrap_or_default()
     }
 
     /// Iterates over all strings, for lists that have no missing strings.
-    pub fn elements(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn elements(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len()).map(|index| self.element(index))
     }
 }
 
 /// A BY or GET pattern: a key name in which an element replaces the `*`, optionally with a hash field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern {
+pub(crate) struct Pattern {
     before: Vec<u8>,
     after: Vec<u8>,
     /// The hash field after `->`, if any.
@@ -122,7 +122,7 @@ impl Pattern {
 
     /// Writes the key name for `element` into `key`. Keys are built one at a time, because both the pattern and the
     /// number of elements can be very large.
-    pub fn write_key(&self, element: &[u8], key: &mut Vec<u8>) {
+    pub(crate) fn write_key(&self, element: &[u8], key: &mut Vec<u8>) {
         key.clear();
         for part in [&self.before, element, &self.after] {
             key.extend_from_slice(part);
@@ -151,7 +151,7 @@ enum By {
 
 /// The parsed arguments of SORT.
 #[derive(Clone, Debug)]
-pub struct Query {
+pub(crate) struct Query {
     by: By,
     is_alpha: bool,
     is_descending: bool,
@@ -172,7 +172,7 @@ enum Variant {
 }
 
 /// Returns whether the call is a SORT that reads keys whose names depend on its elements.
-pub fn uses_pattern_keys(name: &str, args: &Args<'_>) -> bool {
+pub(crate) fn uses_pattern_keys(name: &str, args: &Args<'_>) -> bool {
     let variant = match name {
         "sort" => Variant::Sort,
         "sort_ro" => Variant::ReadOnly,
@@ -183,7 +183,7 @@ pub fn uses_pattern_keys(name: &str, args: &Args<'_>) -> bool {
 
 /// Returns the option, if any, for which a SORT needs permission to read all keys.
 #[inline]
-pub fn option_with_pattern(name: &str, args: &Args<'_>) -> Option<&'static str> {
+pub(crate) fn option_with_pattern(name: &str, args: &Args<'_>) -> Option<&'static str> {
     if !matches!(name, "sort" | "sort_ro") {
         return None;
     }
@@ -192,7 +192,7 @@ pub fn option_with_pattern(name: &str, args: &Args<'_>) -> Option<&'static str> 
 }
 
 /// Checks that patterns only form keys in the slot of the sorted key, as cluster mode requires.
-pub fn check_slots(name: &str, args: &Args<'_>) -> Outcome {
+pub(crate) fn check_slots(name: &str, args: &Args<'_>) -> Outcome {
     if !matches!(name, "sort" | "sort_ro") {
         return Ok(());
     }
@@ -207,7 +207,7 @@ pub fn check_slots(name: &str, args: &Args<'_>) -> Outcome {
 }
 
 /// Returns the STORE destination of a SORT.
-pub fn store_key(args: &Args<'_>) -> Option<KeyRange> {
+pub(crate) fn store_key(args: &Args<'_>) -> Option<KeyRange> {
     Query::parse(args, Variant::Sort).ok()?.store.map(KeyRange::one)
 }
 
@@ -259,7 +259,7 @@ impl Query {
     }
 
     /// Parses the arguments of the command `name`, which is `sort` or `sort_ro`.
-    pub fn of(name: &str, args: &Args<'_>) -> Result<Query, Error> {
+    pub(crate) fn of(name: &str, args: &Args<'_>) -> Result<Query, Error> {
         Query::parse(args, if name == "sort" { Variant::Sort } else { Variant::ReadOnly })
     }
 
@@ -269,17 +269,17 @@ impl Query {
     }
 
     /// Returns the BY pattern, if the elements are sorted by external keys.
-    pub fn by(&self) -> Option<&Pattern> {
+    pub(crate) fn by(&self) -> Option<&Pattern> {
         if let By::Value(pattern) = &self.by { Some(pattern) } else { None }
     }
 
     /// Returns the GET patterns that need a lookup for each returned element.
-    pub fn gets(&self) -> impl Iterator<Item = &Pattern> {
+    pub(crate) fn gets(&self) -> impl Iterator<Item = &Pattern> {
         self.gets.iter().filter_map(|get| if let Get::Value(pattern) = get { Some(pattern) } else { None })
     }
 
     /// Loads the elements: all of them if they will be sorted, otherwise only the LIMIT range.
-    pub fn load(&mut self, keys: &mut KeyView<'_>, key: &[u8]) -> Result<StringList, Error> {
+    pub(crate) fn load(&mut self, keys: &mut KeyView<'_>, key: &[u8]) -> Result<StringList, Error> {
         let mut elements = StringList::default();
         keys.expire_fields(key, std::iter::empty());
         let now_ms = keys.fields_now_ms();
@@ -339,7 +339,7 @@ impl Query {
 
     /// Returns the indices of the result's elements, in order. `weights` holds the value of [`Query::by`] for each
     /// element.
-    pub fn order(&self, elements: &StringList, weights: Option<&StringList>) -> Result<Vec<usize>, Error> {
+    pub(crate) fn order(&self, elements: &StringList, weights: Option<&StringList>) -> Result<Vec<usize>, Error> {
         let mut order: Vec<usize> = (0..elements.len()).collect();
         if self.by == By::Nothing {
             return Ok(order);
@@ -393,7 +393,7 @@ impl Query {
     }
 
     /// Writes the reply of a query without STORE.
-    pub fn write(&self, out: &mut Writer<'_>, elements: &StringList, order: &[usize], values: &[StringList]) {
+    pub(crate) fn write(&self, out: &mut Writer<'_>, elements: &StringList, order: &[usize], values: &[StringList]) {
         out.array(self.parts(order));
         self.for_each(elements, order, values, |part| write_part(out, part));
     }
@@ -428,7 +428,7 @@ impl Query {
     }
 
     /// Returns the list to store.
-    pub fn result(&self, elements: &StringList, order: &[usize], values: &[StringList]) -> StringList {
+    pub(crate) fn result(&self, elements: &StringList, order: &[usize], values: &[StringList]) -> StringList {
         let mut result = StringList::default();
         self.for_each(elements, order, values, |part| result.push(Some(part.unwrap_or_default())));
         result
@@ -461,7 +461,7 @@ fn number(text: &[u8]) -> Option<f64> {
 const DEDUP_MIN_BYTES: usize = 64;
 
 /// Looks up the pattern's value for each of `elements`.
-pub fn look_up_all<'a>(
+pub(crate) fn look_up_all<'a>(
     keys: &mut KeyView<'_>,
     pattern: &Pattern,
     elements: impl Iterator<Item = &'a [u8]>,
@@ -509,7 +509,7 @@ const ELEMENTS_PER_COMMAND: usize = 64 * 1024;
 ///
 /// SORT itself is not propagated. Elements of equal weight keep the set's order, which differs between nodes, and a
 /// replica still sees expired keys until the primary deletes them.
-pub fn propagate_stored(key: &[u8], result: &StringList, mut emit: impl FnMut(&[&[u8]])) {
+pub(crate) fn propagate_stored(key: &[u8], result: &StringList, mut emit: impl FnMut(&[&[u8]])) {
     emit(&[b"DEL", key]);
     let chunk_len = chunk_elements(ELEMENTS_PER_COMMAND, &[key]);
     for from in (0..result.len()).step_by(chunk_len) {
@@ -520,13 +520,13 @@ pub fn propagate_stored(key: &[u8], result: &StringList, mut emit: impl FnMut(&[
 }
 
 /// Returns the number of commands that [`propagate_stored`] emits.
-pub fn propagated_command_count(key: &[u8], result: &StringList) -> usize {
+pub(crate) fn propagated_command_count(key: &[u8], result: &StringList) -> usize {
     1 + result.len().div_ceil(chunk_elements(ELEMENTS_PER_COMMAND, &[key]))
 }
 
 /// Replaces the value at `key` with `result` as a list, or deletes the key if `result` is empty. Replies with the
 /// length.
-pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &StringList) {
+pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &StringList) {
     let len = result.len();
     if len > 0 {
         let mut list = List::new(ctx.encodings.list_compress_depth);
@@ -556,12 +556,12 @@ pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &StringList) {
 }
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]
-pub fn sort(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sort(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, Variant::Sort)
 }
 
 /// SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]
-pub fn sort_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn sort_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, Variant::ReadOnly)
 }
 

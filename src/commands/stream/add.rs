@@ -226,7 +226,7 @@ fn exact_trim<'t>(keep: Keep, number: &'t mut itoa::Buffer, text: &'t mut [u8; M
 
 /// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field
 /// value [field value ...]
-pub fn xadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = ctx.encodings.stream;
     let addition = AddRequest::parse(args, &ctx.keys, limits)?;
     let (key, now_ms) = (args.get(1), ctx.keys.now_ms());
@@ -258,7 +258,7 @@ pub fn xadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
-pub fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut options = Options::default();
     let mut i = 2;
     while i < args.len() {

@@ -11,7 +11,7 @@ use crate::types::numbers::parse_i64;
 use crate::types::stream::{Consumer, ConsumerId, Entries, Group, Id, Log, Pending};
 
 /// XACK key group id [id ...]
-pub fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let mut acknowledged = 0;
     if let Some(group) = stream_for_write(&mut ctx.keys, key)?.and_then(|stream| stream.group_mut(args.get(2))) {
@@ -81,7 +81,7 @@ fn idle(pending: &Pending, now_ms: i64) -> i64 {
 }
 
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
-pub fn xpending(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xpending(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let listing = match args.len() {
         3 => None,
         6..=9 => Some(Listing::parse(args)?),
@@ -226,7 +226,7 @@ fn write_claimed(out: &mut Writer<'_>, log: &Log, id: Id, claim: Claim) {
 
 /// XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count]
 /// [FORCE] [JUSTID] [LASTID lastid]
-pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let (key, name) = (args.get(1), args.get(2));
     let Ctx { keys, out, propagation, .. } = ctx;
@@ -279,7 +279,7 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
-pub fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     /// Pending entries examined per entry that may be claimed.
     const ATTEMPTS_PER_ENTRY: u64 = 10;
     let now_ms = now_ms(&ctx.keys);

@@ -28,7 +28,7 @@ pub(super) enum References {
 }
 
 impl References {
-    pub fn from_word(word: &[u8]) -> Option<References> {
+    pub(super) fn from_word(word: &[u8]) -> Option<References> {
         const WORDS: [(&[u8], References); 3] =
             [(b"keepref", References::Keep), (b"delref", References::Delete), (b"acked", References::Respect)];
         keyword(word, &WORDS)
@@ -47,7 +47,7 @@ pub(super) struct Effects {
 
 impl Effects {
     /// Trims the stream entry by entry and returns the effects.
-    pub fn of_trim(stream: &mut Stream, keep: Keep, precision: Precision, references: References) -> Effects {
+    pub(super) fn of_trim(stream: &mut Stream, keep: Keep, precision: Precision, references: References) -> Effects {
         let mut effects = Effects::default();
         let (mut oldest, mut has_skipped, mut referenced) = (0, false, Vec::new());
         let end = if references == References::Respect { stream.read_by_all() } else { Id::MAX };
@@ -101,7 +101,7 @@ impl Effects {
         }
     }
 
-    pub fn propagate(&self, ctx: &mut Ctx<'_>, key: &[u8]) {
+    pub(super) fn propagate(&self, ctx: &mut Ctx<'_>, key: &[u8]) {
         let text = |id: &Id| id.text(&mut [0; MAX_ID_TEXT]).to_vec();
         for (group, ids) in &self.acknowledged {
             ctx.propagate_in_chunks(&[b"XACK", key, group], ids.iter().map(text));
@@ -125,7 +125,7 @@ impl Effects {
 }
 
 /// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
-pub fn xdelex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xdelex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let stream = stream_for_write(&mut ctx.keys, key)?;
     let (references, ids) = parse_options(args, 2)?;
@@ -144,7 +144,7 @@ pub fn xdelex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
-pub fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, group) = (args.get(1), args.get(2));
     let stream = stream_for_write(&mut ctx.keys, key)?.filter(|stream| stream.group(group).is_some());
     let (references, ids) = parse_options(args, 3)?;

@@ -62,7 +62,7 @@ fn required_group<'k>(ctx: &'k mut Ctx<'_>, args: &Args<'_>) -> Result<&'k mut G
 }
 
 /// XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]
-pub fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     /// The argument count with every option given once.
     const MAX_ARGS: usize = 8;
     let options = Options::parse(args, true)?;
@@ -97,7 +97,7 @@ pub fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XGROUP SETID key group <id | $> [ENTRIESREAD entries-read]
-pub fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, false)?;
     let stream = required_stream(ctx, args.get(2))?;
     let (last_id, entries_read) = (stream.log().last_id(), options.entries_read_of(stream));
@@ -117,7 +117,7 @@ pub fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XGROUP DESTROY key group
-pub fn xgroup_destroy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xgroup_destroy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(2);
     let removed = required_stream(ctx, key)?.remove_group(args.get(3));
     let destroyed = removed.is_some();
@@ -133,7 +133,7 @@ pub fn xgroup_destroy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XGROUP CREATECONSUMER key group consumer
-pub fn xgroup_createconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xgroup_createconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let created = required_group(ctx, args)?.create_consumer(args.get(4), now_ms).is_some();
     if created {
@@ -145,7 +145,7 @@ pub fn xgroup_createconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XGROUP DELCONSUMER key group consumer
-pub fn xgroup_delconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xgroup_delconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let pending = required_group(ctx, args)?.delete_consumer(args.get(4));
     if pending.is_some() {
         event(&mut ctx.keys, args.get(2), "xgroup-delconsumer");
@@ -156,7 +156,7 @@ pub fn xgroup_delconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XGROUP HELP
-pub fn xgroup_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
+pub(crate) fn xgroup_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
     let xgroup = table::find("xgroup").ok_or(Error::Syntax)?;
     introspect::write_help(xgroup, &mut ctx.out);
     Ok(())

@@ -12,7 +12,7 @@ const DEFAULT_FULL_COUNT: u64 = 10;
 const ID_BYTES: usize = size_of::<Id>();
 
 /// XINFO CONSUMERS key group
-pub fn xinfo_consumers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xinfo_consumers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let (key, name) = (args.get(2), args.get(3));
     let stream = stream(&mut ctx.keys, key)?.ok_or(Error::NoSuchKey)?;
@@ -34,7 +34,7 @@ pub fn xinfo_consumers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XINFO GROUPS key
-pub fn xinfo_groups(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xinfo_groups(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let stream = stream(&mut ctx.keys, args.get(2))?.ok_or(Error::NoSuchKey)?;
     let out = &mut ctx.out;
     out.array(stream.groups_len());
@@ -65,7 +65,7 @@ fn write_progress(out: &mut Writer<'_>, group: &Group, log: &Log) {
 }
 
 /// XINFO STREAM key [FULL [COUNT count]]
-pub fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let stream = stream(&mut ctx.keys, args.get(2))?.ok_or(Error::NoSuchKey)?;
     let full = match args.len() {
         3 => None,
@@ -204,7 +204,7 @@ fn run_above(depth: usize, fork: Option<usize>) -> usize {
 }
 
 /// XINFO HELP
-pub fn xinfo_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
+pub(crate) fn xinfo_help(ctx: &mut Ctx<'_>, _args: &Args<'_>) -> Outcome {
     let xinfo = table::find("xinfo").ok_or(Error::Syntax)?;
     introspect::write_help(xinfo, &mut ctx.out);
     Ok(())

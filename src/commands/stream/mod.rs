@@ -22,13 +22,15 @@ mod info;
 mod range;
 mod read;
 
-pub use add::{xadd, xtrim};
-pub use claim::{xack, xautoclaim, xclaim, xpending};
-pub use delete::{xackdel, xdelex};
-pub use group::{xgroup_create, xgroup_createconsumer, xgroup_delconsumer, xgroup_destroy, xgroup_help, xgroup_setid};
-pub use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
-pub use range::{xrange, xrevrange};
-pub use read::{streams, xread, xreadgroup};
+pub(crate) use add::{xadd, xtrim};
+pub(crate) use claim::{xack, xautoclaim, xclaim, xpending};
+pub(crate) use delete::{xackdel, xdelex};
+pub(crate) use group::{
+    xgroup_create, xgroup_createconsumer, xgroup_delconsumer, xgroup_destroy, xgroup_help, xgroup_setid,
+};
+pub(crate) use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
+pub(crate) use range::{xrange, xrevrange};
+pub(crate) use read::{streams, xread, xreadgroup};
 
 use super::error::c_string;
 use super::options::int;
@@ -232,14 +234,14 @@ fn event(keys: &mut KeyView<'_>, key: &[u8], name: &'static str) {
 }
 
 /// XLEN key
-pub fn xlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let len = stream(&mut ctx.keys, args.get(1))?.map_or(0, Stream::len);
     ctx.out.int(len as i64);
     Ok(())
 }
 
 /// XDEL key id [id ...]
-pub fn xdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let mut deleted = 0;
     if let Some(stream) = stream_for_write(&mut ctx.keys, key)? {
@@ -258,7 +260,7 @@ pub fn xdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
-pub fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let id = parse_id(args.get(2))?;
     // Skip the check against the largest deleted ID for replicated commands. Redis 7.0 accepts a smaller ID, so its
     // replication stream and append-only files can contain one.

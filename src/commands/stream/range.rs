@@ -5,12 +5,12 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 
 /// XRANGE key start end [COUNT count]
-pub fn xrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     range(ctx, args, Direction::Forward)
 }
 
 /// XREVRANGE key end start [COUNT count]
-pub fn xrevrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xrevrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     range(ctx, args, Direction::Reverse)
 }
 

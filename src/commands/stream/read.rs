@@ -65,7 +65,7 @@ impl Keyword {
 }
 
 /// Returns the keys of XREAD and XREADGROUP, which follow the options.
-pub fn streams(args: &Args<'_>) -> Option<KeyRange> {
+pub(crate) fn streams(args: &Args<'_>) -> Option<KeyRange> {
     let mut i = 1;
     while i < args.len() {
         match Keyword::at(args, i)? {
@@ -148,7 +148,7 @@ fn only_for_groups(command: Command, option: &str) -> Outcome {
 }
 
 /// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
-pub fn xread(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xread(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, Command::Xread, ctx.keys.now_ms())?;
     let wanted = ctx.candidates(options.keys.clone());
     for at in wanted.clone() {
@@ -233,7 +233,7 @@ impl Writer<'_> {
 }
 
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]
-pub fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, Command::Xreadgroup, ctx.keys.now_ms())?;
     let Some(reader) = options.reader else { return Err(Error::Syntax) };
     let wanted = ctx.candidates(options.keys.clone());

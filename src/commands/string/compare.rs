@@ -25,7 +25,7 @@ pub(in crate::commands) enum Comparison {
 }
 
 impl Comparison {
-    pub fn from_word(word: &[u8]) -> Option<Comparison> {
+    pub(crate) fn from_word(word: &[u8]) -> Option<Comparison> {
         const WORDS: [(&[u8], Comparison); 4] = [
             (b"ifeq", Comparison::Equal),
             (b"ifne", Comparison::NotEqual),
@@ -56,7 +56,7 @@ impl Comparison {
 }
 
 /// DIGEST key
-pub fn digest(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn digest(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     match ctx.keys.string(args.get(1))? {
         Some(value) => ctx.out.bulk_str(&digest_of(bytes_of(value, &mut itoa::Buffer::new()))),
         None => ctx.out.null(),
@@ -65,7 +65,7 @@ pub fn digest(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// DELEX key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest]
-pub fn delex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn delex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     const NO_STRING: Error = Error::text("ERR Key should be of string type if conditions are specified");
     const NO_CONDITION: Error = Error::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
     let key = args.get(1);
@@ -83,7 +83,7 @@ pub fn delex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// DELIFEQ key value
-pub fn delifeq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn delifeq(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let deleted = Comparison::Equal.holds(ctx.keys.string_for_write(key)?, args.get(2))? && delete(ctx, key);
     ctx.out.int(deleted.into());

@@ -8,22 +8,22 @@ use crate::resp::Args;
 use crate::types::long_double::LongDouble;
 
 /// INCR key
-pub fn incr(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn incr(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     add(ctx, args.get(1), 1)
 }
 
 /// DECR key
-pub fn decr(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn decr(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     add(ctx, args.get(1), -1)
 }
 
 /// INCRBY key increment
-pub fn incrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn incrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     add(ctx, args.get(1), int(args.get(2))?)
 }
 
 /// DECRBY key decrement
-pub fn decrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn decrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let increment = int(args.get(2))?.checked_neg().ok_or(Error::text("ERR decrement would overflow"))?;
     add(ctx, args.get(1), increment)
 }
@@ -45,7 +45,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64) -> Outcome {
 }
 
 /// INCRBYFLOAT key increment
-pub fn incrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn incrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let parse = |bytes: &[u8]| LongDouble::parse(bytes).ok_or(Error::NotFloat);
     let old = match ctx.keys.string_for_write(key)? {

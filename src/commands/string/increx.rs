@@ -93,7 +93,7 @@ impl<'a> Options<'a> {
 
 /// INCREX key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound]
 /// [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]
-pub fn increx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn increx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args)?;
     match options.increment.unwrap_or(Increment::Integer(1)) {
         Increment::Integer(increment) => add_integer(ctx, args.get(1), increment, &options),

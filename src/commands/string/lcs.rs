@@ -69,7 +69,7 @@ impl Options {
 }
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]
-pub fn lcs(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn lcs(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     // Both keys are looked up before either error is returned.
     let (a, b) = (read(ctx, args.get(1)), read(ctx, args.get(2)));
     let (a, b) = (a?, b?);

@@ -19,12 +19,12 @@ mod range;
 mod set;
 
 pub(super) use compare::Comparison;
-pub use compare::{delex, delifeq, digest};
-pub use counters::{decr, decrby, incr, incrby, incrbyfloat};
-pub use increx::increx;
-pub use lcs::lcs;
-pub use range::{append, getrange, setrange, strlen, substr};
-pub use set::{msetex, psetex, set, setex, setnx};
+pub(crate) use compare::{delex, delifeq, digest};
+pub(crate) use counters::{decr, decrby, incr, incrby, incrbyfloat};
+pub(crate) use increx::increx;
+pub(crate) use lcs::lcs;
+pub(crate) use range::{append, getrange, setrange, strlen, substr};
+pub(crate) use set::{msetex, psetex, set, setex, setnx};
 
 use super::options::Lifetime;
 use super::{Ctx, Error, Outcome};
@@ -91,12 +91,12 @@ fn reply_with_string(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
 }
 
 /// GET key
-pub fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn get(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply_with_string(ctx, args.get(1)).map(|_| ())
 }
 
 /// GETDEL key
-pub fn getdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn getdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     if reply_with_string(ctx, key)? {
         delete(ctx, key);
@@ -105,7 +105,7 @@ pub fn getdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// GETSET key value
-pub fn getset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn getset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     reply_with_string(ctx, key)?;
     ctx.keys.set_string(key, new_string(args, 2), Expiry::None);
@@ -116,7 +116,7 @@ pub fn getset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// GETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]
-pub fn getex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn getex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let lifetime = getex_lifetime(args)?;
     let key = args.get(1);
     let now_ms = ctx.keys.now_ms();
@@ -169,7 +169,7 @@ fn getex_lifetime<'a>(args: &Args<'a>) -> Result<Lifetime<'a>, Error> {
 }
 
 /// MGET key [key ...]
-pub fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.out.array(args.len() - 1);
     for key in args.iter_from(1) {
         match ctx.keys.string(key) {
@@ -182,7 +182,7 @@ pub fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// MSET key value [key value ...]
-pub fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     check_pairs(args, "mset")?;
     set_pairs(ctx, args);
     ctx.out.ok();
@@ -190,7 +190,7 @@ pub fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// MSETNX key value [key value ...]
-pub fn msetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn msetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     check_pairs(args, "msetnx")?;
     let free = args.iter_from(1).step_by(2).all(|key| ctx.keys.kind(key).is_none());
     if free {

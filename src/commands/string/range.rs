@@ -9,14 +9,14 @@ use crate::keyspace::{Expiry, StrRef};
 use crate::resp::Args;
 
 /// STRLEN key
-pub fn strlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn strlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let len = ctx.keys.string(args.get(1))?.map_or(0, len_of);
     ctx.out.int(len as i64);
     Ok(())
 }
 
 /// APPEND key value
-pub fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, tail) = (args.get(1), args.get(2));
     let new_len = match ctx.keys.string_for_write(key)?.map(len_of) {
         None => {
@@ -38,7 +38,7 @@ pub fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SETRANGE key offset value
-pub fn setrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn setrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, part) = (args.get(1), args.get(3));
     let offset = u64::try_from(int(args.get(2))?).map_err(|_| Error::text("ERR offset is out of range"))?;
     let old_len = ctx.keys.string_for_write(key)?.map_or(0, len_of);
@@ -60,7 +60,7 @@ pub fn setrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// GETRANGE key start end
-pub fn getrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn getrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (start, end) = (int(args.get(2))?, int(args.get(3))?);
     let Some(value) = ctx.keys.string(args.get(1))? else {
         ctx.out.bulk(b"");
@@ -84,6 +84,6 @@ pub fn getrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SUBSTR key start end
-pub fn substr(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn substr(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     getrange(ctx, args)
 }

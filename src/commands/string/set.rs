@@ -8,7 +8,7 @@ use crate::resp::Args;
 
 /// SET key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest] [GET]
 /// [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]
-pub fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if args.len() > 3 {
         return set_with_options(ctx, args);
     }
@@ -21,7 +21,7 @@ pub fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SETNX key value
-pub fn setnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn setnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let free = ctx.keys.kind(key).is_none();
     if free {
@@ -34,12 +34,12 @@ pub fn setnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// SETEX key seconds value
-pub fn setex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn setex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_until(ctx, args, TimeForm::Seconds, "setex")
 }
 
 /// PSETEX key milliseconds value
-pub fn psetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn psetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_until(ctx, args, TimeForm::Millis, "psetex")
 }
 
@@ -176,7 +176,7 @@ fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// MSETEX numkeys key value [key value ...] [NX | XX]
 /// [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]
-pub fn msetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn msetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let count = int(args.get(1)).ok().filter(|count| (1..=i64::from(i32::MAX)).contains(count));
     let end = 2 + 2 * count.ok_or(Error::text("ERR invalid numkeys value"))? as usize;
     if end > args.len() {

@@ -11,7 +11,7 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
 const BY_LENGTH: &str = "O(N) where N is the length of the string.";
 const BY_OPERATIONS: &str = "O(N) where N is the number of operations.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("bitcount", -2, bitmap::bitcount)
         .about("2.6.0", BY_LENGTH, "Counts the bits that are set in a string.")
         .syntax("key [start [end [BYTE | BIT]]]")

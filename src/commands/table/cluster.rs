@@ -31,7 +31,7 @@ const BY_SLOTS: &str = "O(N) where N is the number of slots.";
 const BY_JOBS: &str = "O(N) where N is the number of migrations.";
 const BY_NODES: &str = "O(N) where N is the number of nodes.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("asking", 1, Group::Cluster, Handler::Server(Server::Client))
         .flags(Flags::FAST.or(Flags::BARRIER))
         .acl(Acl::CONNECTION)

@@ -15,7 +15,7 @@ const PRE_AUTH: Flags = UNSCRIPTED.or(Flags::FAST).or(Flags::NO_AUTH).or(Flags::
 
 const BY_CLIENTS: &str = "O(N) where N is the number of connections.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("auth", -2, Server::Auth)
         .about("1.0.0", "O(N) where N is the number of passwords of the user.", "Authenticates the connection.")
         .syntax("[username] password")

@@ -45,7 +45,7 @@ const RESTORE: Command = command("restore", -4, generic::restore)
     .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
     .keys(&[first(OW_UPDATE)]);
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("copy", -3, generic::copy)
         .about(
             "6.2.0",

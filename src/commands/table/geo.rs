@@ -20,7 +20,7 @@ const NO_KEYS: KeyParser = |_| None;
 const BY_MEMBER: &str = "O(N) where N is the number of members asked for.";
 const SEARCH: &str = "O(N+log(M)) with N locations in the cells that cover the area, of M in total.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("geoadd", -5, geo::geoadd)
         .about(
             "3.2.0",

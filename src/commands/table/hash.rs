@@ -11,7 +11,7 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
 const BY_SIZE: &str = "O(N) where N is the size of the hash.";
 const BY_FIELDS: &str = "O(N) where N is the number of fields named.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("hdel", -3, hash::hdel)
         .about("2.0.0", BY_FIELDS, "Removes fields from a hash, and the key when none is left.")
         .syntax("key field [field ...]")

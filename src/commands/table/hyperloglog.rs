@@ -10,7 +10,7 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
 
 const RW_ACCESS: KeyAccess = KeyAccess::RW.or(KeyAccess::ACCESS);
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("pfadd", -2, hyperloglog::pfadd)
         .about(
             "2.8.9",

@@ -19,7 +19,7 @@ const BY_INDEX: &str = "O(log(N)) where N is the length of the list.";
 
 const MOVES: &[KeySpec] = &[first(RW_ACCESS_DELETE), KeySpec::one(2, RW_INSERT)];
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("blmove", 6, list::blmove)
         .about("6.2.0", CONSTANT, "Moves an element from one list to another, or waits for one to move.")
         .syntax("source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout")

@@ -29,7 +29,7 @@ const BY_ACTIVE: &str = "O(N) where N is the number of active channels.";
 const BY_NAMED: &str = "O(N) where N is the number of channels asked for.";
 const BY_SUBSCRIBERS: &str = "O(N) where N is the number of subscribers of the channel.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     subscription("psubscribe", -2, Server::Psubscribe)
         .about("2.0.0", "O(N) where N is the number of patterns.", "Subscribes to the channels that match patterns.")
         .syntax("pattern [pattern ...]"),

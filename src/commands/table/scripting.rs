@@ -37,7 +37,7 @@ const EVERY_SHARD: &[&str] = &[ALL_SHARDS, ALL_SUCCEEDED];
 const EVERY_NODE: &[&str] = &[ALL_NODES, ALL_SUCCEEDED];
 const ANY_SHARD: &[&str] = &[ALL_SHARDS, "response_policy:one_succeeded"];
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     runs("eval", Server::Eval).about("2.6.0", BY_SCRIPT, "Runs a Lua script atomically.").syntax(WITH_BODY),
     runs_read_only("eval_ro", Server::Eval)
         .about("7.0.0", BY_SCRIPT, "Runs a Lua script that may not write.")

@@ -15,7 +15,7 @@ const BY_REPLICAS: &str = "O(N) where N is the number of replicas.";
 const MASTER_DEPRECATED_SINCE: &str = "8.0.0";
 
 /// Available only in Sentinel mode.
-pub const COMMANDS: &[Command] = &[Command::new("sentinel", -2, Group::Sentinel, Handler::Container)
+pub(super) const COMMANDS: &[Command] = &[Command::new("sentinel", -2, Group::Sentinel, Handler::Container)
     .about("2.8.4", BY_SUBCOMMAND, "Commands about the groups that a Sentinel watches.")
     .subcommands(SENTINEL)];
 

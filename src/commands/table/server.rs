@@ -78,7 +78,7 @@ const BY_ARGUMENTS: &str = "O(N) where N is the number of arguments of the comma
 const BY_PARAMETERS: &str = "O(N) where N is the number of parameters given.";
 const BY_ALLOCATIONS: &str = "Depends on how much memory is allocated; can be slow.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     container("acl").about("6.0.0", BY_SUBCOMMAND, "Commands about users and their permissions.").subcommands(ACL),
     introspection("command", -1)
         .about("2.8.13", "O(N) where N is the number of commands.", "Describes all commands.")

@@ -19,7 +19,7 @@ const SOURCES: &[KeySpec] = &[KeySpec::range(1, -1, 1, RO_ACCESS)];
 const SOURCES_OF_STORE: KeySpec = KeySpec::range(2, -1, 1, RO_ACCESS);
 const COUNTED_SOURCES: KeySpec = KeySpec::counted(1, RO_ACCESS);
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("sadd", -3, set::sadd)
         .about("1.0.0", BY_MEMBERS, "Adds members to a set, creating the key if it is missing.")
         .syntax("key member [member ...]")

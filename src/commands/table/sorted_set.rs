@@ -22,7 +22,7 @@ const UNION: &str = "O(N)+O(M*log(M)) with N members in all sorted sets and M in
 const INTER: &str = "O(N*K)+O(M*log(M)) at most, with N members in the smallest of K sorted sets and M in the result.";
 const DIFF: &str = "O(N*K)+O(M*log(M)) at most, with N members in the first of K sorted sets and M in the result.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("bzmpop", -5, zset::bzmpop)
         .about("7.0.0", MPOP, "Pops elements from the first non-empty sorted set, or waits for one.")
         .syntax("timeout numkeys key [key ...] <MIN | MAX> [COUNT count]")

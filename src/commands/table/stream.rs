@@ -28,7 +28,7 @@ const BY_RETURNED: &str = "O(N) where N is the number of returned entries.";
 const BY_PENDING: &str = "O(N) where N is the number of pending entries removed.";
 const BY_TRIMMED: &str = "O(N) where N is the number of trimmed entries; whole blocks are removed at once.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("xack", -4, stream::xack)
         .about("5.0.0", BY_IDS, "Acknowledges entries, removing them from a group's pending list.")
         .syntax("key group id [id ...]")

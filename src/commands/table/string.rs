@@ -11,7 +11,7 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
 const RANGE: &str = "O(N) where N is the length of the returned string.";
 const BY_LENGTH: &str = "O(N) where N is the length of the string.";
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("append", 3, string::append)
         .about("2.0.0", "O(1) amortized, for a short value.", "Appends to a string, creating the key if it is missing.")
         .syntax("key value")

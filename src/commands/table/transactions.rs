@@ -9,7 +9,7 @@ const fn command(name: &'static str, arity: i16, server: Server) -> Command {
 
 const NOT_QUEUED: Flags = UNSCRIPTED.or(Flags::FAST).or(Flags::ALLOW_BUSY).or(Flags::BARRIER);
 
-pub const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     command("discard", 1, Server::Discard).about(
         "2.0.0",
         "O(N) where N is the number of queued commands.",

@@ -15,7 +15,7 @@ const EXACT_CHARS: usize = 15;
 
 /// The options of ZADD, which precede the scores.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     /// NX
     pub if_absent: bool,
     /// XX
@@ -80,7 +80,7 @@ impl Conditions {
 
 /// The parsed scores, and the argument positions of their members.
 #[derive(Clone, Copy)]
-pub struct Pairs<'a> {
+pub(crate) struct Pairs<'a> {
     pub args: Args<'a>,
     pub scores: &'a [f64],
     /// Index of the first member. The others follow at intervals of `step`.
@@ -97,7 +97,7 @@ impl<'a> Pairs<'a> {
 
 /// The combined result of all score-member pairs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub added: u64,
     pub updated: u64,
     /// The last score that the conditions accepted.
@@ -105,7 +105,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn changes(&self) -> u64 {
+    pub(crate) fn changes(&self) -> u64 {
         self.added + self.updated
     }
 
@@ -120,12 +120,12 @@ impl Tally {
 }
 
 /// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]
-pub fn zadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     zadd_with(ctx, args, Conditions::default())
 }
 
 /// ZINCRBY key increment member
-pub fn zincrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zincrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     zadd_with(ctx, args, Conditions { increments: true, ..Conditions::default() })
 }
 
@@ -169,7 +169,7 @@ fn finish(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Outco
 }
 
 /// Sets scores in the sorted set at argument 1, emits the event and counts the changes. Does not write the reply.
-pub fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Result<Tally, Error> {
+pub(crate) fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Result<Tally, Error> {
     let key = pairs.args.get(1);
     let tally = with_scratch(|new| {
         let held = ctx.keys.collection_for_write::<Zset>(key)?;

@@ -5,7 +5,7 @@ use crate::types::numbers::parse_f64_as_c;
 use crate::types::zset::{LexBound, ScoreBound};
 
 /// Parses the bounds of a score range. A `(` prefix makes a bound exclusive.
-pub fn scores(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), Error> {
+pub(super) fn scores(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), Error> {
     const NOT_A_FLOAT: Error = Error::text("ERR min or max is not a float");
     let bound = |text: &[u8]| match text.strip_prefix(b"(") {
         Some(number) => parse_f64_as_c(number).map(ScoreBound::Excluded),
@@ -15,7 +15,7 @@ pub fn scores(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), Error>
 }
 
 /// Parses the bounds of a lexicographic range: `-`, `+`, `[name` and `(name`.
-pub fn names<'a>(min: &'a [u8], max: &'a [u8]) -> Result<(LexBound<'a>, LexBound<'a>), Error> {
+pub(super) fn names<'a>(min: &'a [u8], max: &'a [u8]) -> Result<(LexBound<'a>, LexBound<'a>), Error> {
     const NOT_A_BOUND: Error = Error::text("ERR min or max not valid string range item");
     name(min).zip(name(max)).ok_or(NOT_A_BOUND)
 }

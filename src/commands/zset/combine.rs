@@ -351,36 +351,36 @@ fn reply(ctx: &mut Ctx<'_>, result: &MemberList, with_scores: bool) {
 }
 
 /// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
-pub fn zunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zunion", operation: Operation::Union, purpose: Purpose::Reply })
 }
 
 /// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
-pub fn zinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zinter", operation: Operation::Inter, purpose: Purpose::Reply })
 }
 
 /// ZDIFF numkeys key [key ...] [WITHSCORES]
-pub fn zdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zdiff", operation: Operation::Diff, purpose: Purpose::Reply })
 }
 
 /// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]
-pub fn zunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zunionstore", operation: Operation::Union, purpose: Purpose::Store })
 }
 
 /// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]
-pub fn zinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zinterstore", operation: Operation::Inter, purpose: Purpose::Store })
 }
 
 /// ZDIFFSTORE destination numkeys key [key ...]
-pub fn zdiffstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zdiffstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zdiffstore", operation: Operation::Diff, purpose: Purpose::Store })
 }
 
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
-pub fn zintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zintercard", operation: Operation::Inter, purpose: Purpose::Count })
 }

@@ -18,18 +18,18 @@ struct Entry {
 
 /// A list of distinct members and their scores, in the order chosen by the caller.
 #[derive(Debug, Default)]
-pub struct MemberList {
+pub(crate) struct MemberList {
     /// The concatenated bytes of all members, including dropped ones.
     names: Vec<u8>,
     entries: Vec<Entry>,
 }
 
 impl MemberList {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn push(&mut self, name: Item<'_>, score: f64) {
+    pub(crate) fn push(&mut self, name: Item<'_>, score: f64) {
         let start = self.names.len();
         self.names.extend_from_slice(name.text(&mut [0; MAX_INTEGER_TEXT]));
         let len = self.names.len() - start;
@@ -40,12 +40,12 @@ impl MemberList {
         &self.names[entry.start..entry.start + entry.len]
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
         self.entries.iter().map(|entry| (self.name(entry), entry.score))
     }
 
     /// Replaces each score with the result of `change`, and drops the members for which it returns `None`.
-    pub fn retain(&mut self, mut change: impl FnMut(&[u8], f64) -> Option<f64>) {
+    pub(crate) fn retain(&mut self, mut change: impl FnMut(&[u8], f64) -> Option<f64>) {
         let names = &self.names;
         self.entries.retain_mut(|entry| {
             let changed = change(&names[entry.start..entry.start + entry.len], entry.score);
@@ -55,7 +55,7 @@ impl MemberList {
     }
 
     /// Sorts the members by score, then by name.
-    pub fn sort(&mut self) {
+    pub(crate) fn sort(&mut self) {
         let names = &self.names;
         let name = |entry: &Entry| &names[entry.start..entry.start + entry.len];
         // Adding zero turns -0 into 0, so that both sort as equal.
@@ -66,13 +66,19 @@ impl MemberList {
 
 /// A hash index from member name to position in a [`MemberList`].
 #[derive(Default)]
-pub struct Index {
+pub(super) struct Index {
     places: HashTable<u32>,
 }
 
 impl Index {
     /// Adds a member or, if it exists, combines the two scores with `aggregate`.
-    pub fn merge(&mut self, all: &mut MemberList, name: Item<'_>, score: f64, aggregate: impl FnOnce(f64, f64) -> f64) {
+    pub(super) fn merge(
+        &mut self,
+        all: &mut MemberList,
+        name: Item<'_>,
+        score: f64,
+        aggregate: impl FnOnce(f64, f64) -> f64,
+    ) {
         let mut room = [0; MAX_INTEGER_TEXT];
         let text = name.text(&mut room);
         let hash_of = |all: &MemberList, place: u32| hash(all.name(&all.entries[place as usize]));
@@ -90,7 +96,7 @@ impl Index {
 
 /// Stores the sorted `result` as a sorted set and replies with its size. Replaces any existing value and its expiry.
 /// `changes` is the change count for a non-empty result.
-pub fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, changes: u64) {
+pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, changes: u64) {
     put(ctx, key, result, name, changes);
     ctx.out.int(result.len() as i64);
 }

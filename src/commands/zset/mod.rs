@@ -24,13 +24,13 @@ mod range;
 mod remove;
 
 pub(super) use add::{Conditions, Pairs, add};
-pub use add::{zadd, zincrby};
-pub use combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
+pub(crate) use add::{zadd, zincrby};
+pub(crate) use combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
 pub(super) use member_list::{MemberList, store};
-pub use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
-pub use random_scan::{zrandmember, zscan};
-pub use range::{zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore};
-pub use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
+pub(crate) use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
+pub(crate) use random_scan::{zrandmember, zscan};
+pub(crate) use range::{zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore};
+pub(crate) use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
 
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::{CollectionRef, EventClass, KeyView, WrongType};
@@ -99,14 +99,14 @@ pub(super) fn event(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str) {
 }
 
 /// ZCARD key
-pub fn zcard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zcard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let len = lookup(&mut ctx.keys, args.get(1))?.map_or(0, ZsetRef::len);
     ctx.out.int(len as i64);
     Ok(())
 }
 
 /// ZSCORE key member
-pub fn zscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     match lookup(&mut ctx.keys, args.get(1))?.and_then(|set| set.score(args.get(2))) {
         Some(score) => ctx.out.double(score),
         None => ctx.out.null(),
@@ -115,7 +115,7 @@ pub fn zscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// ZMSCORE key member [member ...]
-pub fn zmscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zmscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let set = lookup(&mut ctx.keys, args.get(1))?;
     ctx.out.array(args.len() - 2);
     for member in args.iter_from(2) {
@@ -128,12 +128,12 @@ pub fn zmscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// ZRANK key member [WITHSCORE]
-pub fn zrank(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrank(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     rank(ctx, args, Direction::Ascending)
 }
 
 /// ZREVRANK key member [WITHSCORE]
-pub fn zrevrank(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrevrank(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     rank(ctx, args, Direction::Descending)
 }
 
@@ -170,7 +170,7 @@ fn rank(ctx: &mut Ctx<'_>, args: &Args<'_>, direction: Direction) -> Outcome {
 }
 
 /// ZCOUNT key min max
-pub fn zcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (min, max) = bounds::scores(args.get(2), args.get(3))?;
     let set = lookup(&mut ctx.keys, args.get(1))?;
     ctx.out.int(set.map_or(0, |set| set.score_range(min, max).len()) as i64);
@@ -178,7 +178,7 @@ pub fn zcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// ZLEXCOUNT key min max
-pub fn zlexcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zlexcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (min, max) = bounds::names(args.get(2), args.get(3))?;
     let set = lookup(&mut ctx.keys, args.get(1))?;
     ctx.out.int(set.map_or(0, |set| set.lex_range(min, max, Direction::Ascending).len()) as i64);

@@ -104,12 +104,12 @@ fn count(arg: &[u8], least: i64, error: &'static str) -> Result<usize, Error> {
 }
 
 /// ZPOPMIN key [count]
-pub fn zpopmin(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zpopmin(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     pop(ctx, args, End::Min)
 }
 
 /// ZPOPMAX key [count]
-pub fn zpopmax(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zpopmax(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     pop(ctx, args, End::Max)
 }
 
@@ -164,7 +164,7 @@ impl Request {
 }
 
 /// ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]
-pub fn zmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let request = Request::parse(args, 1)?;
     for at in request.keys.clone() {
         if request.take(ctx, args.get(at))? {
@@ -176,7 +176,7 @@ pub fn zmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]
-pub fn bzmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bzmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let request = Request::parse(args, 2)?;
     let until_ms = deadline_from_seconds(args.get(1), ctx.keys.now_ms())?;
     for at in ctx.candidates(request.keys.clone()) {
@@ -189,12 +189,12 @@ pub fn bzmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// BZPOPMIN key [key ...] timeout
-pub fn bzpopmin(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bzpopmin(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     pop_or_wait(ctx, args, End::Min)
 }
 
 /// BZPOPMAX key [key ...] timeout
-pub fn bzpopmax(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn bzpopmax(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     pop_or_wait(ctx, args, End::Max)
 }
 

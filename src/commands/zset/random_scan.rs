@@ -16,7 +16,7 @@ use crate::types::packed::Item;
 use crate::types::zset::{Direction, ScoreBound, ZsetRef, compact};
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
-pub fn zrandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if args.len() > 2 {
         return reply_with_count(ctx, args);
     }
@@ -108,7 +108,7 @@ fn write_distinct(out: &mut Writer<'_>, set: ZsetRef<'_>, wanted: usize, shape: 
 }
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
-pub fn zscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let cursor = scan_options::cursor(args)?;
     let out = &mut ctx.out;
     let Some(set) = lookup(&mut ctx.keys, args.get(1))? else {

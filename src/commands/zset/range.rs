@@ -126,7 +126,7 @@ impl<'a> Span<'a> {
 }
 
 /// Converts `start..=stop` to a range of ranks among `len` elements. Negative indices count from the end.
-pub fn ranks_between(start: i64, stop: i64, len: usize) -> Range<usize> {
+pub(super) fn ranks_between(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { len.saturating_add(index) } else { index };
     let (start, stop) = (from_end(start).max(0), from_end(stop).min(len - 1));
@@ -148,37 +148,37 @@ fn reply(ctx: &mut Ctx<'_>, args: &Args<'_>, by: Option<By>, direction: Option<D
 }
 
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
-pub fn zrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply(ctx, args, None, None)
 }
 
 /// ZREVRANGE key start stop [WITHSCORES]
-pub fn zrevrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrevrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply(ctx, args, Some(By::Rank), Some(Direction::Descending))
 }
 
 /// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
-pub fn zrangebyscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrangebyscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply(ctx, args, Some(By::Score), Some(Direction::Ascending))
 }
 
 /// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
-pub fn zrevrangebyscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrevrangebyscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply(ctx, args, Some(By::Score), Some(Direction::Descending))
 }
 
 /// ZRANGEBYLEX key min max [LIMIT offset count]
-pub fn zrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply(ctx, args, Some(By::Lex), Some(Direction::Ascending))
 }
 
 /// ZREVRANGEBYLEX key max min [LIMIT offset count]
-pub fn zrevrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrevrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     reply(ctx, args, Some(By::Lex), Some(Direction::Descending))
 }
 
 /// ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
-pub fn zrangestore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrangestore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let query = Query::parse(args, 2, RangeSyntax { by: None, direction: None, stores: true })?;
     let mut result = MemberList::default();
     if let Some(set) = lookup(&mut ctx.keys, args.get(2))? {

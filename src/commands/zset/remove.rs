@@ -11,7 +11,7 @@ use crate::resp::{Args, Writer};
 use crate::types::zset::{Direction, Zset, ZsetRef, compact};
 
 /// ZREM key member [member ...]
-pub fn zrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zrem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let removed = with_scratch(|new| {
         let (removed, left) = match ctx.keys.collection_for_write::<Zset>(key)? {
@@ -62,7 +62,7 @@ fn remove_from_compact<'a>(run: &[u8], new: &mut Vec<u8>, members: impl Iterator
 
 /// The state of a sorted set after a removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remaining {
+pub(super) enum Remaining {
     Nothing,
     /// The set was modified in place, and the keyspace has not been notified yet.
     Changed,
@@ -70,7 +70,13 @@ pub enum Remaining {
 }
 
 /// Finishes a removal: emits the events, counts the changes and deletes the key if the set is empty. Returns `removed`.
-pub fn finish_removal(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, name: &'static str, left: Remaining) -> usize {
+pub(super) fn finish_removal(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    removed: usize,
+    name: &'static str,
+    left: Remaining,
+) -> usize {
     if removed == 0 {
         return 0;
     }
@@ -91,7 +97,7 @@ pub fn finish_removal(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, name: &'sta
 
 /// Removes the elements whose ranks `find` returns; `find` may also write them to the reply. Returns their number, or
 /// `None` if the key is missing.
-pub fn remove_ranks(
+pub(super) fn remove_ranks(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     name: &'static str,
@@ -126,19 +132,19 @@ pub fn remove_ranks(
 }
 
 /// ZREMRANGEBYRANK key start stop
-pub fn zremrangebyrank(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zremrangebyrank(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (start, stop) = (int(args.get(2))?, int(args.get(3))?);
     remove_range(ctx, args, "zremrangebyrank", |set| range::ranks_between(start, stop, set.len()))
 }
 
 /// ZREMRANGEBYSCORE key min max
-pub fn zremrangebyscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zremrangebyscore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (min, max) = bounds::scores(args.get(2), args.get(3))?;
     remove_range(ctx, args, "zremrangebyscore", |set| set.score_range(min, max))
 }
 
 /// ZREMRANGEBYLEX key min max
-pub fn zremrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
+pub(crate) fn zremrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (min, max) = bounds::names(args.get(2), args.get(3))?;
     remove_range(ctx, args, "zremrangebylex", |set| set.lex_range(min, max, Direction::Ascending))
 }

@@ -31,7 +31,7 @@ const MAX_UNSENT_ANSWER_BYTES: usize = 8 << 20;
 /// The timeout for the TLS handshake of an incoming link.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct Bus {
+pub(super) struct Bus {
     pub port: u16,
     /// Bound listeners that do not accept yet. Until the data is loaded, connections wait in the kernel's queue.
     listeners: Listeners,
@@ -67,7 +67,7 @@ fn send_limit_bytes(config: &Config) -> usize {
 
 impl Bus {
     /// Binds the bus port. The error is a message for the operator.
-    pub fn open(config: &Config) -> Result<Bus, String> {
+    pub(super) fn open(config: &Config) -> Result<Bus, String> {
         let port = config.bus_port().ok_or(
             "The port of the cluster bus, 10000 above that for clients, would lie above 65535. Use a port up to 55535, or set 'cluster-port'.",
         )?;
@@ -84,51 +84,51 @@ impl Bus {
         })
     }
 
-    pub fn configure(&mut self, config: &Config) {
+    pub(super) fn configure(&mut self, config: &Config) {
         self.template = template(config);
         self.send_limit_bytes = send_limit_bytes(config);
     }
 
-    pub fn listen(&mut self, io: &mut ShardIo) {
+    pub(super) fn listen(&mut self, io: &mut ShardIo) {
         self.listeners.drain(..).for_each(|(token, fd)| io.listen(token, fd));
     }
 
-    pub fn connect(&mut self, io: &mut ShardIo, link: LinkId, host: String, port: u16) {
+    pub(super) fn connect(&mut self, io: &mut ShardIo, link: LinkId, host: String, port: u16) {
         let socket = self.links.open(io, Target { host, port, ..self.template.clone() });
         self.register(link, socket);
     }
 
     /// Sends bytes on a link. If its buffer is full, closes the link and returns [`Event::Lost`].
-    pub fn send(&mut self, io: &mut ShardIo, link: LinkId, bytes: &[u8]) -> Option<Event<'static>> {
+    pub(super) fn send(&mut self, io: &mut ShardIo, link: LinkId, bytes: &[u8]) -> Option<Event<'static>> {
         let socket = *self.sockets.get(&link)?;
         let is_sent = !self.overflows(link) && self.links.send(io, socket, bytes);
         if is_sent { None } else { self.close_with_reason(io, link, LossReason::Overflow) }
     }
 
-    pub fn close(&mut self, io: &mut ShardIo, link: LinkId) {
+    pub(super) fn close(&mut self, io: &mut ShardIo, link: LinkId) {
         if let Some(socket) = self.sockets.remove(&link) {
             self.ids.remove(&socket);
             self.links.close(io, socket);
         }
     }
 
-    pub fn links(&self) -> impl Iterator<Item = LinkId> {
+    pub(super) fn links(&self) -> impl Iterator<Item = LinkId> {
         self.sockets.keys().copied()
     }
 
-    pub fn pending_bytes(&self, link: LinkId) -> usize {
+    pub(super) fn pending_bytes(&self, link: LinkId) -> usize {
         self.sockets.get(&link).map_or(0, |socket| self.links.pending_bytes(*socket))
     }
 
     /// Closes links that have exceeded the send buffer limit or the handshake timeout.
-    pub fn on_timer(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
+    pub(super) fn on_timer(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
         self.links.check_timeouts(io, Instant::now());
         let is_stalled = |link| self.handshakes.get(&link).is_some_and(|since| since.elapsed() > HANDSHAKE_TIMEOUT);
         let over: Vec<_> = self.links().filter(|link| self.overflows(*link) || is_stalled(*link)).collect();
         over.into_iter().filter_map(|link| self.close_with_reason(io, link, LossReason::Overflow)).collect()
     }
 
-    pub fn owns(&self, event: &SocketEvent<'_>) -> bool {
+    pub(super) fn owns(&self, event: &SocketEvent<'_>) -> bool {
         match event {
             SocketEvent::Accepted { listener, .. } | SocketEvent::AcceptFailed { listener, .. } => {
                 *listener == LISTENER
@@ -139,7 +139,7 @@ impl Bus {
     }
 
     /// Handles a socket event for which [`Bus::owns`] is true.
-    pub fn on_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<Event<'a>> {
+    pub(super) fn on_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<Event<'a>> {
         let link = event.socket().and_then(|socket| self.ids.get(&socket).copied());
         match self.links.on_event(io, event)? {
             SocketEvent::Accepted { fd, .. } => self.accept(io, fd).unwrap_or_else(|error| {

@@ -40,7 +40,7 @@ use crate::shard::{Hold, Message, ShardIo, Shared};
 use crate::slots::{CoreEndpoint, SlotMap, SlotSet, Topology};
 use bus::Bus;
 pub use bus::MAX_LINKS as MAX_BUS_LINKS;
-pub use migration::Migrations;
+pub(crate) use migration::Migrations;
 use nodes_file::NodesFile;
 
 /// Token of the descriptor that signals a finished write of `nodes.conf`.
@@ -49,7 +49,7 @@ const SAVED: u32 = 20;
 /// How long bus messages wait for the disk or a role change. A longer silence could make other nodes suspect this one.
 const MAX_HOLD_MS: u64 = 100;
 
-pub struct ClusterSide {
+pub(crate) struct ClusterSide {
     pub machine: Cluster,
     bus: Bus,
     deliveries: BusDeliveries,
@@ -102,7 +102,7 @@ struct HeldReply {
 impl ClusterSide {
     /// Reads `nodes.conf`, binds the bus port, and adjusts `config` for cluster mode. The error is a message for the
     /// operator.
-    pub fn open(config: &mut Config, shards: usize) -> Result<Option<Box<ClusterSide>>, String> {
+    pub(crate) fn open(config: &mut Config, shards: usize) -> Result<Option<Box<ClusterSide>>, String> {
         if !config.cluster_enabled {
             return Ok(None);
         }

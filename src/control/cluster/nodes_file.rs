@@ -20,7 +20,7 @@ use crate::shard::ShardIo;
 /// The delay before a failed write is retried.
 const RETRY_MS: u64 = 1000;
 
-pub struct NodesFile {
+pub(super) struct NodesFile {
     pub path: PathBuf,
     signal: Arc<Signal>,
     /// `None` only during `drop`.
@@ -35,7 +35,7 @@ pub struct NodesFile {
 
 impl NodesFile {
     /// Locks the file and returns its text, unless it is missing or empty. The error is a message for the operator.
-    pub fn open(name: &OsStr) -> Result<(NodesFile, Option<String>), String> {
+    pub(super) fn open(name: &OsStr) -> Result<(NodesFile, Option<String>), String> {
         let unusable = |error: io::Error| format!("The cluster config file {} cannot be used: {error}", name.display());
         let path = path::absolute(name).map_err(unusable)?;
         let lock = Lock::take(&path)
@@ -52,25 +52,25 @@ impl NodesFile {
     }
 
     /// Registers `token` for the event that signals a finished write.
-    pub fn watch(&self, io: &mut ShardIo, token: u32) {
+    pub(super) fn watch(&self, io: &mut ShardIo, token: u32) {
         io.watch(token, self.signal.fd());
     }
 
-    pub fn mark_stale(&mut self) {
+    pub(super) fn mark_stale(&mut self) {
         self.is_stale = true;
     }
 
     /// Whether a change is waiting to be written or being written.
-    pub fn is_behind(&self) -> bool {
+    pub(super) fn is_behind(&self) -> bool {
         self.is_writing || self.is_stale
     }
 
-    pub fn error(&self) -> Option<&io::Error> {
+    pub(super) fn error(&self) -> Option<&io::Error> {
         self.failure.as_ref().map(|(error, _)| error)
     }
 
     /// Begins a write if one is due.
-    pub fn write(&mut self, now_ms: u64, text: impl FnOnce() -> String) {
+    pub(super) fn write(&mut self, now_ms: u64, text: impl FnOnce() -> String) {
         let retries = self.failure.as_ref().is_some_and(|(_, at_ms)| now_ms >= at_ms + RETRY_MS);
         if !self.is_writing && (self.is_stale || retries) {
             self.is_stale = false;
@@ -80,7 +80,7 @@ impl NodesFile {
 
     /// Collects the result of a write: whether the table is on disk. Returns `None` if the table has changed again
     /// meanwhile.
-    pub fn take_result(&mut self, now_ms: u64) -> Option<bool> {
+    pub(super) fn take_result(&mut self, now_ms: u64) -> Option<bool> {
         self.signal.take();
         let result = self.writer.as_ref()?.done().pop()?;
         let path = self.path.display();

@@ -120,7 +120,7 @@ impl Files {
 
 impl ControlExecutor {
     /// Applies changes of `appendonly`, `dbfilename` and `dir`.
-    pub fn configure_files(&mut self, io: &mut ShardIo) {
+    pub(crate) fn configure_files(&mut self, io: &mut ShardIo) {
         if self.files.restore.is_some() {
             return; // called again when the restore ends
         }
@@ -205,7 +205,7 @@ impl ControlExecutor {
     }
 
     /// Advances the append-only file, and exits if a shutdown was waiting only for that.
-    pub fn pump_aof(&mut self, io: &mut ShardIo) {
+    pub(crate) fn pump_aof(&mut self, io: &mut ShardIo) {
         let cluster = self.cluster.as_ref();
         let demands = Demands {
             closes: self.files.is_exiting && self.shutdown.has_last_writes(self.primary.machine.stream()),
@@ -220,7 +220,7 @@ impl ControlExecutor {
     }
 
     /// Handles completions from the file threads.
-    pub fn on_files(&mut self, io: &mut ShardIo) {
+    pub(crate) fn on_files(&mut self, io: &mut ShardIo) {
         if let Some(signal) = &self.files.signal {
             signal.take();
         }

@@ -21,7 +21,7 @@ pub(super) struct LogWait {
 impl Files {
     /// Makes a later `pump_aof` answer when the batches below `number` are on disk, or when no append-only file is in
     /// effect.
-    pub fn await_sync(&mut self, number: u64, answer: Answer<Saved>) {
+    pub(crate) fn await_sync(&mut self, number: u64, answer: Answer<Saved>) {
         self.log_waits.push(LogWait { number, offset: None, answer });
     }
 

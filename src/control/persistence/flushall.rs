@@ -108,7 +108,7 @@ impl Files {
 
 impl ControlExecutor {
     /// Abandons any snapshot that may contain the flushed keys. With save points, answers once `dump.rdb` is empty.
-    pub fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
+    pub(crate) fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
         if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
             self.cancel_save(io, "all databases were emptied");
         }

@@ -15,12 +15,12 @@
 //! decides when a save starts, `saving` writes it, `aof` feeds the append-only file, and `restore` loads the files.
 
 mod aof;
-pub mod aof_waits;
-pub mod flushall;
+pub(crate) mod aof_waits;
+pub(crate) mod flushall;
 mod restore;
 mod saving;
 mod schedule;
-pub mod startup;
+pub(crate) mod startup;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -46,16 +46,16 @@ use aof_waits::LogWait;
 use flushall::EmptySnapshots;
 use restore::Restore;
 pub(super) use saving::Failure;
-pub use saving::Saved;
+pub(crate) use saving::Saved;
 use saving::Saving;
-pub use startup::{StartupFiles, find};
+pub(crate) use startup::{StartupFiles, find};
 
 /// The token of the descriptor that signals completions from the file threads.
-pub const FILES: u32 = 18;
+pub(crate) const FILES: u32 = 18;
 
 /// What a snapshot is saved for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// `dump.rdb`.
     Rdb,
     /// `dump.rdb`, to be loaded again at once (DEBUG RELOAD).
@@ -65,7 +65,7 @@ pub enum Purpose {
 }
 
 #[derive(Default)]
-pub struct Files {
+pub(crate) struct Files {
     /// Raised by the file threads when they make progress.
     signal: Option<Arc<Signal>>,
     saving: Option<Saving>,
@@ -121,7 +121,7 @@ impl Files {
     }
 
     /// Whether snapshot `id` is being saved to a file.
-    pub fn is_saving_snapshot(&self, id: u64) -> bool {
+    pub(crate) fn is_saving_snapshot(&self, id: u64) -> bool {
         self.saving.as_ref().is_some_and(|saving| saving.id == id)
     }
 
@@ -155,18 +155,18 @@ impl Files {
     }
 
     /// Returns the progress of loading from files.
-    pub fn loading(&self) -> Option<LoadingStatus> {
+    pub(crate) fn loading(&self) -> Option<LoadingStatus> {
         self.restore.as_ref().map(|restore| restore.status())
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset_stats(&mut self) {
+    pub(crate) fn reset_stats(&mut self) {
         self.stats =
             PersistenceStatus { saves: 0, rewrites: 0, rewrite_failures: 0, delayed_syncs: 0, ..self.stats.clone() };
     }
 
     /// For INFO.
-    pub fn stats(&self, stream: &crate::journal::stream::Stream) -> PersistenceStatus {
+    pub(crate) fn stats(&self, stream: &crate::journal::stream::Stream) -> PersistenceStatus {
         let seconds_of = |purpose| {
             let saving = self.saving.as_ref().filter(|saving| saving.purpose == purpose);
             saving.map(|saving| saving.began.elapsed().as_secs())
@@ -188,34 +188,34 @@ impl Files {
     }
 
     /// Checks that an append-only file can be created in `dir`, and locks it.
-    pub fn prepare_log(&mut self, config: &Config, dir: &Path) -> Result<(), String> {
+    pub(crate) fn prepare_log(&mut self, config: &Config, dir: &Path) -> Result<(), String> {
         let folder = dir.join(&config.appenddirname);
         self.lock(&folder).map_err(|error| error.to_string())?;
         std::fs::create_dir_all(&folder).map_err(|error| format!("{} cannot be made: {error}", folder.display()))
     }
 
     /// Whether the node is still loading its files.
-    pub fn is_restoring(&self) -> bool {
+    pub(crate) fn is_restoring(&self) -> bool {
         self.restore.is_some()
     }
 
     /// Whether the disk lags too far to accept more writes.
-    pub fn is_disk_lagging(&self) -> bool {
+    pub(crate) fn is_disk_lagging(&self) -> bool {
         self.is_disk_lagging
     }
 
-    pub fn has_aof(&self) -> bool {
+    pub(crate) fn has_aof(&self) -> bool {
         self.log.is_some() && !self.rewrites_only
     }
 
     /// Whether there is an append-only file that needs no snapshot to be complete.
-    pub fn has_complete_aof(&self) -> bool {
+    pub(crate) fn has_complete_aof(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.has_base)
     }
 
     /// Makes the process exit once the append-only file has all writes. Returns whether the file lacks its first base,
     /// which may then be retried at once.
-    pub fn begin_exit_wait(&mut self) -> bool {
+    pub(crate) fn begin_exit_wait(&mut self) -> bool {
         self.is_exiting = true;
         let lacks_base = self.log.as_ref().is_some_and(|log| !log.has_base);
         if lacks_base {
@@ -225,12 +225,12 @@ impl Files {
     }
 
     /// Cancels an exit that waits for the files. Returns whether there was one.
-    pub fn cancel_exit_wait(&mut self) -> bool {
+    pub(crate) fn cancel_exit_wait(&mut self) -> bool {
         std::mem::take(&mut self.is_exiting)
     }
 
     /// Waits briefly for the thread of an abandoned save to remove its file. A hanging disk does not block the exit.
-    pub fn await_writer_threads(&self) {
+    pub(crate) fn await_writer_threads(&self) {
         const MAX_WAIT: Duration = Duration::from_millis(100);
         let began = Instant::now();
         let threads = || self.previous_save_thread.iter().chain(&self.previous_aof_thread);

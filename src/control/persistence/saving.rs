@@ -35,7 +35,7 @@ use crate::snapshot::{Chunk, SnapshotFormat};
 use crate::types::byte_text;
 
 /// The result of a save, with the error reply on failure.
-pub type Saved = Result<(), Error>;
+pub(crate) type Saved = Result<(), Error>;
 
 pub(super) enum Job {
     Write(Bytes),
@@ -161,7 +161,7 @@ impl Files {
     }
 
     /// Handles a snapshot chunk from a shard.
-    pub fn save_chunk(&mut self, io: &mut ShardIo, primary: &mut PrimarySide, chunk: Chunk) {
+    pub(crate) fn save_chunk(&mut self, io: &mut ShardIo, primary: &mut PrimarySide, chunk: Chunk) {
         let Some(saving) = self.saving.as_mut().filter(|saving| saving.id == chunk.id) else { return };
         if saving.snapshot.stage == Stage::Starting {
             return saving.snapshot.defer_chunk(chunk);

@@ -1,4 +1,5 @@
-//! Decides when a save or a rewrite starts: on a client's command, at a save point, after growth, or as a retry.
+//! Starts saves and AOF rewrites: on a client's command, at a save point, after growth, or as a retry.
+//! `persistence/schedule.rs` has the rules for when one is due.
 //!
 //! Invariants
 //! - No snapshot starts while another one runs or while the data set is being loaded.
@@ -42,22 +43,22 @@ impl Files {
     }
 
     /// Whether the data set is incomplete, so that a snapshot of it would replace a good file with a worse one.
-    pub fn is_loading(&self, replica: &ReplicaSide) -> bool {
+    pub(crate) fn is_loading(&self, replica: &ReplicaSide) -> bool {
         self.is_restoring() || replica.is_loading()
     }
 
     /// Whether a load is in progress or has failed. The files then hold more than memory, so only an explicit command
     /// may replace them.
-    pub fn lacks_data(&self, replica: &ReplicaSide) -> bool {
+    pub(crate) fn lacks_data(&self, replica: &ReplicaSide) -> bool {
         self.is_loading(replica) || replica.has_dropped_data()
     }
 
     /// Schedules a save of `dump.rdb`, which the next [`ControlExecutor::start_scheduled_save`] starts.
-    pub fn schedule_save(&mut self) {
+    pub(crate) fn schedule_save(&mut self) {
         self.is_save_scheduled = true;
     }
 
-    pub fn unschedule_saves(&mut self) {
+    pub(crate) fn unschedule_saves(&mut self) {
         (self.is_save_scheduled, self.is_rewrite_scheduled) = (false, false);
     }
 
@@ -89,14 +90,14 @@ impl Files {
     }
 
     /// Notes that a full synchronisation is complete. Even without save points, the next start would load a `dump.rdb`.
-    pub fn on_data_synchronised(&mut self, config: &Config) {
+    pub(crate) fn on_data_synchronised(&mut self, config: &Config) {
         self.snapshot_is_stale = !config.save.0.is_empty() || Path::new(&config.dbfilename).exists();
     }
 }
 
 impl ControlExecutor {
     /// Handles BGSAVE and BGREWRITEAOF, which are answered once started or scheduled.
-    pub fn on_save(&mut self, io: &mut ShardIo, order: SaveOrder, answer: Answer<Result<&'static str, Error>>) {
+    pub(crate) fn on_save(&mut self, io: &mut ShardIo, order: SaveOrder, answer: Answer<Result<&'static str, Error>>) {
         self.preempt_automatic_save(io);
         let may_begin = self.files.may_save(&self.primary, &self.replica);
         let reply = match (order, &self.files.saving) {
@@ -123,7 +124,7 @@ impl ControlExecutor {
     }
 
     /// Handles SAVE, or DEBUG RELOAD if `reloads` is set. Answers on completion.
-    pub fn save_now(&mut self, io: &mut ShardIo, reloads: bool, answer: Answer<Saved>) {
+    pub(crate) fn save_now(&mut self, io: &mut ShardIo, reloads: bool, answer: Answer<Saved>) {
         self.preempt_automatic_save(io);
         if !self.files.may_save(&self.primary, &self.replica) {
             return answer.send(io, Err(SAVING));
@@ -174,7 +175,7 @@ impl ControlExecutor {
     }
 
     /// Starts a scheduled rewrite or save, if possible.
-    pub fn start_scheduled_save(&mut self, io: &mut ShardIo) {
+    pub(crate) fn start_scheduled_save(&mut self, io: &mut ShardIo) {
         if !self.files.may_save(&self.primary, &self.replica) {
             return;
         }
@@ -192,7 +193,7 @@ impl ControlExecutor {
     }
 
     /// Runs the periodic persistence work, ten times per second.
-    pub fn on_files_timer(&mut self, io: &mut ShardIo) {
+    pub(crate) fn on_files_timer(&mut self, io: &mut ShardIo) {
         if self.files.lacks_data(&self.replica) && self.shutdown.awaits_final_snapshot() {
             // A full synchronisation began while the final snapshot waited for its turn.
             self.on_final_snapshot(io, &Ok(()));

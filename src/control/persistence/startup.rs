@@ -20,7 +20,7 @@ use crate::types::byte_text;
 
 /// The files found at start-up.
 #[derive(Default)]
-pub struct StartupFiles {
+pub(crate) struct StartupFiles {
     /// The files to load, in order.
     pub(super) parts: VecDeque<Part>,
     /// The append-only file that the parts belong to, or a newly created one.
@@ -36,7 +36,7 @@ impl StartupFiles {
         StartupFiles { parts: [Part { path, kind: Kind::Rdb, len }].into(), ..StartupFiles::default() }
     }
 
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         !self.parts.is_empty()
     }
 
@@ -49,7 +49,7 @@ impl StartupFiles {
 
 /// Finds and locks the node's files in its working directory. `id` is the initial replication ID. The error is a
 /// message for the operator.
-pub fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
+pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
     let mut found = StartupFiles::default();
     let snapshot = Path::new(&config.dbfilename);
     if config.appendonly {

@@ -2,8 +2,8 @@
 //!
 //! Each side is a state machine without sockets or a clock, with a thin driver.
 
-pub mod primary;
+pub(crate) mod primary;
 pub mod replica;
 #[cfg(test)]
 mod simulator;
-pub mod status;
+pub(crate) mod status;

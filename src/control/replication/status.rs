@@ -9,7 +9,7 @@ use crate::observe::stats::Rate;
 
 /// The baseline and the rate samples of the replication counters.
 #[derive(Default)]
-pub struct Stats {
+pub(crate) struct Stats {
     /// The counters at the last reset.
     baseline: Counters,
     input: Rate,
@@ -18,17 +18,17 @@ pub struct Stats {
 
 impl Stats {
     /// Samples the rates. Called ten times per second.
-    pub fn sample(&mut self, now_us: u64, counters: &Counters) {
+    pub(crate) fn sample(&mut self, now_us: u64, counters: &Counters) {
         self.input.sample(now_us, counters.input_bytes);
         self.output.sample(now_us, counters.output_bytes);
     }
 
-    pub fn reset(&mut self, counters: &Counters) {
+    pub(crate) fn reset(&mut self, counters: &Counters) {
         self.baseline = *counters;
     }
 
     /// Converts lifetime counters into values since the last reset, and fills in the rates.
-    pub fn show(&self, counters: &mut Counters) {
+    pub(crate) fn show(&self, counters: &mut Counters) {
         let zero = &self.baseline;
         for (counter, zero) in [
             (&mut counters.sync_full, zero.sync_full),
@@ -48,7 +48,7 @@ impl Stats {
 
 impl ControlExecutor {
     /// Returns the replication status for INFO and other commands.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let mut status = self.raw_status();
         if let Some(cluster) = &self.cluster {
             cluster.describe(&mut status);
@@ -71,7 +71,7 @@ impl ControlExecutor {
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset_stats(&mut self) {
+    pub(crate) fn reset_stats(&mut self) {
         let counters = self.raw_status().counters;
         self.stats.reset(&counters);
         self.files.reset_stats();

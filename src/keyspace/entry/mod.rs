@@ -36,7 +36,7 @@ use bytes::{Bytes, BytesMut};
 
 use encoding::{Encoding, StoredValue};
 use layout::{Lengths, Shape, layout};
-pub use lent::Lent;
+pub(super) use lent::Lent;
 
 use super::hash::TAG_BITS;
 use super::{Kind, NewCollection, NewStr, StrRef, Value, ValueRef};
@@ -50,7 +50,7 @@ pub const SHARED_BYTES: usize = 16 << 10;
 /// Maximum length of a string for which Redis reports the encoding `embstr`, if it was set as a whole.
 pub const EMBEDDED_BYTES: usize = 44;
 /// Redis's encoding name for strings that are neither `int` nor `embstr`.
-pub const RAW: &str = "raw";
+pub(super) const RAW: &str = "raw";
 
 const ADDRESS_BITS: u32 = 48;
 const ADDRESS: usize = (1 << ADDRESS_BITS) - 1;

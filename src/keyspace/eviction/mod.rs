@@ -247,7 +247,7 @@ struct Candidate {
 
 /// Eviction state kept between calls.
 #[derive(Debug, Default)]
-pub struct Sampler {
+pub(super) struct Sampler {
     /// Candidates in ascending order of score.
     pool: Vec<Candidate>,
     kind: PolicyKind,
@@ -255,7 +255,7 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.pool.clear();
     }
 

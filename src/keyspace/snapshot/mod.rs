@@ -33,7 +33,7 @@ use crate::slots;
 use crate::types::Object;
 
 /// A chunk is closed once it reaches this size. Only a single very large record makes it much larger.
-pub const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Extra capacity, so that the last record of a chunk usually fits without reallocation.
 const CHUNK_SLACK: usize = 4 << 10;
 
@@ -92,7 +92,7 @@ pub enum Walk {
 
 /// The state of the running snapshot.
 #[derive(Debug)]
-pub struct Snapshot {
+pub(super) struct Snapshot {
     writer: RecordWriter,
     /// The mark value for entries, or `None` if this snapshot uses no marks.
     mark: Option<u8>,

@@ -11,7 +11,7 @@
 //! Unless stated otherwise, position arguments must lie in the shard's range, which spans its first slot to its last,
 //! including any gaps.
 
-pub mod transfer;
+pub(super) mod transfer;
 
 use std::ops::{Range, RangeInclusive};
 
@@ -32,13 +32,13 @@ const MAX_RANDOM_PICKS: usize = 100;
 
 /// The location of an entry, valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryPlace {
+pub(super) struct EntryPlace {
     pub segment: u32,
     pub bucket: usize,
 }
 
 #[derive(Debug)]
-pub struct Table {
+pub(super) struct Table {
     directory: Directory,
     segments: Arena<Segment>,
     len: usize,
@@ -59,7 +59,7 @@ pub struct Table {
 }
 
 impl Table {
-    pub fn new(slots: &Range<u16>) -> Self {
+    pub(super) fn new(slots: &Range<u16>) -> Self {
         let mut segments = Arena::new();
         let only = segments.insert(Segment::default());
         let (first, last) = positions(slots);
@@ -79,58 +79,58 @@ impl Table {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn volatile(&self) -> usize {
+    pub(super) fn volatile(&self) -> usize {
         self.volatile
     }
 
-    pub fn segments(&self) -> usize {
+    pub(super) fn segments(&self) -> usize {
         self.segments.len()
     }
 
     /// Returns the mean TTL in milliseconds of the keys that have one, or 0 if none does.
-    pub fn average_ttl_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn average_ttl_ms(&self, now_ms: u64) -> u64 {
         let mean = self.expiry_sum_ms.checked_div(self.volatile as u128).unwrap_or(0);
         u64::try_from(mean).unwrap_or(u64::MAX).saturating_sub(now_ms)
     }
 
     /// Returns the table's memory in bytes, excluding the entries.
-    pub fn overhead_bytes(&self) -> usize {
+    pub(super) fn overhead_bytes(&self) -> usize {
         self.segment_table_bytes + self.segments.heap_bytes() + self.directory.heap_bytes()
     }
 
     /// Returns the position at which a walk from `cursor` starts, or `None` if it is past the end. Any value is valid.
-    pub fn start_position(&self, cursor: u64) -> Option<u64> {
+    pub(super) fn start_position(&self, cursor: u64) -> Option<u64> {
         (cursor <= self.directory.last()).then(|| cursor.max(self.directory.first()))
     }
 
     /// Clamps a position to the table's range, which may have changed since a walk began.
-    pub fn clamp_position(&self, position: u64) -> u64 {
+    pub(super) fn clamp_position(&self, position: u64) -> u64 {
         position.clamp(self.directory.first(), self.directory.last())
     }
 
     /// Returns the segment at `position` and the last position that it covers, which may be beyond the shard's range.
-    pub fn segment_at(&self, position: u64) -> (u32, u64) {
+    pub(super) fn segment_at(&self, position: u64) -> (u32, u64) {
         let number = self.directory.find(position);
         (number, position | self.segments.get(number).free_bits())
     }
 
     /// Returns the position after `last`, or `None` at the end of the table's range.
-    pub fn position_after(&self, last: u64) -> Option<u64> {
+    pub(super) fn position_after(&self, last: u64) -> Option<u64> {
         last.checked_add(1).filter(|next| *next <= self.directory.last())
     }
 
     #[inline]
-    pub fn segment(&self, number: u32) -> &Segment {
+    pub(super) fn segment(&self, number: u32) -> &Segment {
         self.segments.get(number)
     }
 
     /// Iterates over the segments that may hold keys of these slots, each with the slots that it fully or partly
     /// covers.
-    pub fn segments_of(&self, slots: Range<u16>) -> impl Iterator<Item = (&Segment, RangeInclusive<u16>)> {
+    pub(super) fn segments_of(&self, slots: Range<u16>) -> impl Iterator<Item = (&Segment, RangeInclusive<u16>)> {
         let mut at = self.start_position(positions(&slots).0);
         std::iter::from_fn(move || {
             let position = at.filter(|position| slots.contains(&slot_at(*position)))?;
@@ -142,7 +142,7 @@ impl Table {
     }
 
     /// Finds an unexpired entry, searching segment by segment from the one at `from`.
-    pub fn find_live(&self, from: u64, now_ms: u64) -> Option<EntryPlace> {
+    pub(super) fn find_live(&self, from: u64, now_ms: u64) -> Option<EntryPlace> {
         let mut at = Some(self.clamp_position(from));
         while let Some(position) = at {
             let (number, last) = self.segment_at(position);
@@ -179,14 +179,14 @@ impl Table {
     }
 
     #[inline]
-    pub fn find(&self, hash: KeyHash, key: &[u8]) -> Option<EntryPlace> {
+    pub(super) fn find(&self, hash: KeyHash, key: &[u8]) -> Option<EntryPlace> {
         let segment = self.directory.find(hash.position());
         let bucket = self.segments.get(segment).find(hash.tag(), key)?;
         Some(EntryPlace { segment, bucket })
     }
 
     /// Prefetches the entries of these keys. See the `prefetch` module.
-    pub fn prefetch(&self, keys: &[KeyHash]) {
+    pub(super) fn prefetch(&self, keys: &[KeyHash]) {
         for keys in keys.chunks(prefetch::PREFETCH_BATCH) {
             self.prefetch_some(keys);
         }
@@ -210,7 +210,7 @@ impl Table {
     }
 
     /// Finds an entry by its hash alone, without comparing keys.
-    pub fn find_hash(&self, hasher: &Hasher, hash: KeyHash) -> Option<EntryPlace> {
+    pub(super) fn find_hash(&self, hasher: &Hasher, hash: KeyHash) -> Option<EntryPlace> {
         let segment = self.directory.find(hash.position());
         let same = |entry: &Entry| hasher.hash(entry.key()) == hash;
         let bucket = self.segments.get(segment).find_by(hash.tag(), same)?;
@@ -218,20 +218,20 @@ impl Table {
     }
 
     #[inline]
-    pub fn entry(&self, place: EntryPlace) -> &Entry {
+    pub(super) fn entry(&self, place: EntryPlace) -> &Entry {
         let Some(entry) = self.segments.get(place.segment).get(place.bucket) else { panic_stale_place(place) };
         entry
     }
 
     /// Borrows an entry mutably. The caller must not change its expiry.
     #[inline]
-    pub fn entry_mut(&mut self, place: EntryPlace) -> &mut Entry {
+    pub(super) fn entry_mut(&mut self, place: EntryPlace) -> &mut Entry {
         let Some(entry) = self.segments.get_mut(place.segment).get_mut(place.bucket) else { panic_stale_place(place) };
         entry
     }
 
     /// Inserts an entry whose key is absent.
-    pub fn insert(&mut self, hasher: &Hasher, hash: KeyHash, entry: Entry) -> EntryPlace {
+    pub(super) fn insert(&mut self, hasher: &Hasher, hash: KeyHash, entry: Entry) -> EntryPlace {
         let position = hash.position();
         let mut number = self.directory.find(position);
         while self.segments.get(number).len() >= MAX_SEGMENT_LEN && self.segments.get(number).free_bits() > 0 {
@@ -266,7 +266,7 @@ impl Table {
         self.directory.find(position)
     }
 
-    pub fn remove(&mut self, place: EntryPlace, hash: KeyHash) -> Entry {
+    pub(super) fn remove(&mut self, place: EntryPlace, hash: KeyHash) -> Entry {
         let entry = self.take(place);
         self.field_expiries.note(hash, entry.field_expiry(), None);
         self.shrink_or_merge(hash.position());
@@ -325,13 +325,13 @@ impl Table {
     }
 
     /// Replaces the value and expiry of the entry at `place`.
-    pub fn assign(&mut self, place: EntryPlace, value: NewStr<'_>, expire_at_ms: Option<u64>) {
+    pub(super) fn assign(&mut self, place: EntryPlace, value: NewStr<'_>, expire_at_ms: Option<u64>) {
         let old = self.entry(place).expire_at_ms();
         self.entry_mut(place).assign(value, expire_at_ms);
         self.recount(place, old, expire_at_ms);
     }
 
-    pub fn set_expire_at_ms(&mut self, place: EntryPlace, at_ms: Option<u64>) {
+    pub(super) fn set_expire_at_ms(&mut self, place: EntryPlace, at_ms: Option<u64>) {
         let old = self.entry(place).expire_at_ms();
         self.entry_mut(place).set_expire_at_ms(at_ms);
         self.recount(place, old, at_ms);
@@ -392,7 +392,7 @@ impl Table {
 
     /// Picks a non-empty segment with probability proportional to its length, so that a random entry of it is a uniform
     /// pick. Returns `None` if all attempts fail.
-    pub fn pick_segment(&self, rng: &mut Rng) -> Option<u32> {
+    pub(super) fn pick_segment(&self, rng: &mut Rng) -> Option<u32> {
         for _ in 0..MAX_RANDOM_PICKS {
             let Some(number) = self.segments.pick(rng.next_u64()) else { continue };
             if rng.below(MAX_SEGMENT_LEN) < self.segments.get(number).len() {
@@ -403,7 +403,7 @@ impl Table {
     }
 
     /// Returns the first non-empty segment from a random position onwards, wrapping around.
-    pub fn walk_to_segment(&self, rng: &mut Rng) -> Option<u32> {
+    pub(super) fn walk_to_segment(&self, rng: &mut Rng) -> Option<u32> {
         let (first, range) = (self.directory.first(), self.directory.last() - self.directory.first());
         let start = first + ((u128::from(rng.next_u64()) * u128::from(range)) >> 64) as u64;
         let mut at = start;
@@ -424,7 +424,7 @@ impl Table {
     }
 
     /// Returns a segment that has an entry with an expiry, searching from a random segment.
-    pub fn find_volatile_segment(&self, rng: &mut Rng) -> Option<u32> {
+    pub(super) fn find_volatile_segment(&self, rng: &mut Rng) -> Option<u32> {
         let chunks = self.volatile_in_chunk.len();
         let start = rng.below(chunks.max(1));
         let chunk = (start..chunks).chain(0..start).find(|chunk| self.volatile_in_chunk[*chunk] > 0)?;
@@ -435,7 +435,7 @@ impl Table {
     }
 
     /// Picks a random entry. Returns `None` if the table is empty.
-    pub fn pick(&self, rng: &mut Rng) -> Option<EntryPlace> {
+    pub(super) fn pick(&self, rng: &mut Rng) -> Option<EntryPlace> {
         if self.len == 0 {
             return None;
         }
@@ -453,7 +453,7 @@ impl Table {
     }
 
     /// Replaces the value at `place` with a collection, keeping the key's expiry.
-    pub fn assign_collection(&mut self, place: EntryPlace, hash: KeyHash, value: NewCollection<'_>) {
+    pub(super) fn assign_collection(&mut self, place: EntryPlace, hash: KeyHash, value: NewCollection<'_>) {
         let entry = self.entry_mut(place);
         let before = entry.field_expiry();
         entry.assign_collection(value, entry.expire_at_ms());

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 impl Table {
     /// Walks the whole table and asserts its invariants.
-    pub fn check(&self, hasher: &Hasher) {
+    pub(crate) fn check(&self, hasher: &Hasher) {
         let (mut len, mut volatile, mut bytes, mut count, mut sum) = (0, 0, 0, 0, 0u128);
         let (first, end) = (self.directory.first(), self.directory.last());
         let mut at = first;

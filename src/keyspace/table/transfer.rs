@@ -15,7 +15,7 @@ use crate::slots::{SLOT_BITS, SlotSet, slot_of};
 
 /// Keys in transit between two tables.
 #[derive(Debug, Default)]
-pub struct Detached {
+pub(crate) struct Detached {
     /// Whole segments, each with the first position that it covers.
     segments: Vec<(u64, Segment)>,
     /// The earliest field expiry of hashes in those segments.
@@ -26,7 +26,7 @@ pub struct Detached {
 
 impl Table {
     /// Returns the number of transfers needed to move all slots.
-    pub fn transfers(&self) -> usize {
+    pub(crate) fn transfers(&self) -> usize {
         self.segments() * self.transfers_per_segment()
     }
 
@@ -37,7 +37,7 @@ impl Table {
     }
 
     /// Returns the number of transfers needed to move `slots`. Counting stops above `enough`.
-    pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
+    pub(crate) fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
         let (mut count, each) = (0, self.transfers_per_segment());
         for (segment, covered) in self.segments_of(slots.clone()) {
             let is_whole = slots.contains(covered.start()) && slots.contains(covered.end());
@@ -51,13 +51,13 @@ impl Table {
 
     /// Estimates, within a factor of two, the transfers for a slot that fills many segments. Hashes are uniform, so all
     /// its segments are about as deep as the first.
-    pub fn estimate_transfers(&self, slot: u16) -> usize {
+    pub(crate) fn estimate_transfers(&self, slot: u16) -> usize {
         let depth = self.segment(self.directory.find(first_position(slot))).depth;
         self.transfers_per_segment() << u32::from(depth).saturating_sub(SLOT_BITS).min(u32::BITS)
     }
 
     /// Removes the keys of these slots. [`Table::change_slots`] frees the empty segments that remain.
-    pub fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> Detached {
+    pub(crate) fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> Detached {
         let (first, last) = positions(slots);
         let mut detached = Detached::default();
         let mut at = self.start_position(first).filter(|_| !slots.is_empty());
@@ -102,7 +102,7 @@ impl Table {
     }
 
     /// Adds the keys of slots that this table has gained through [`Table::change_slots`].
-    pub fn attach(&mut self, hasher: &Hasher, Detached { segments, field_expiries, mut entries }: Detached) {
+    pub(crate) fn attach(&mut self, hasher: &Hasher, Detached { segments, field_expiries, mut entries }: Detached) {
         for (start, segment) in segments {
             match self.make_empty_segment(hasher, start, start | segment.free_bits()) {
                 Some(number) => drop(self.replace_segment(number, segment)),
@@ -150,7 +150,7 @@ impl Table {
     }
 
     /// Adapts the tables to their shard's new set of slots. Slots that the shard gives up must be empty.
-    pub fn change_slots(tables: &mut [Table], old: &SlotSet, new: &SlotSet) {
+    pub(crate) fn change_slots(tables: &mut [Table], old: &SlotSet, new: &SlotSet) {
         let gone: Vec<_> = old.difference(new).ranges().map(|gone| *gone.start()..gone.end() + 1).collect();
         let span = new.span();
         for table in tables {

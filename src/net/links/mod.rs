@@ -26,11 +26,11 @@ use crate::resp::Out;
 use crate::runtime::{Event, Io, SocketId};
 
 /// The time limit for name resolution. It matches the system resolver's total timeout for three servers.
-pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The destination and options of a link.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub(crate) struct Target {
     /// A host name or an IP address.
     pub host: String,
     pub port: u16,
@@ -62,7 +62,7 @@ struct Link {
     sending_bytes: usize,
 }
 
-pub struct Links {
+pub(crate) struct Links {
     /// The watch token that signals resolver answers.
     token: u32,
     links: HashMap<SocketId, Link>,
@@ -74,18 +74,18 @@ pub struct Links {
 impl Links {
     /// Creates an empty set of links. The service must not use `token` for any other descriptor that it
     /// [watches](Io::watch).
-    pub fn new(token: u32) -> Links {
+    pub(crate) fn new(token: u32) -> Links {
         Links { token, links: HashMap::new(), lookup: resolver::system, resolver: None }
     }
 
     #[cfg(test)]
-    pub fn with_lookup(token: u32, lookup: Lookup) -> Links {
+    pub(crate) fn with_lookup(token: u32, lookup: Lookup) -> Links {
         Links { lookup, ..Links::new(token) }
     }
 
     /// Starts connecting. [`Event::Connected`] reports the outcome in a later tick. There is no connect timeout here:
     /// the service [closes](Links::close) a link that takes too long.
-    pub fn open<M>(&mut self, io: &mut Io<M>, target: Target) -> SocketId {
+    pub(crate) fn open<M>(&mut self, io: &mut Io<M>, target: Target) -> SocketId {
         let id = io.new_socket();
         let address = target.host.parse().map(|ip| SocketAddr::new(ip, target.port));
         let stage = match address {
@@ -113,7 +113,7 @@ impl Links {
     /// Adopts an accepted connection as a link, using the options of `target` but not its address. With TLS the peer
     /// must present a certificate, and [`Event::Connected`] follows the handshake. A plaintext link is connected
     /// immediately.
-    pub fn accept<M>(&mut self, io: &mut Io<M>, fd: OwnedFd, target: Target) -> io::Result<SocketId> {
+    pub(crate) fn accept<M>(&mut self, io: &mut Io<M>, fd: OwnedFd, target: Target) -> io::Result<SocketId> {
         let transport = target.tls.as_ref().map(tls::Context::accept_node).transpose()?;
         let stage = Stage::Connecting(Vec::new().into_iter());
         let mut link = Link { target, stage, endpoints: endpoints(&fd), unsent: Vec::new(), sending_bytes: 0 };
@@ -127,7 +127,7 @@ impl Links {
     }
 
     /// Closes a link in any state. Unsent bytes are dropped.
-    pub fn close<M>(&mut self, io: &mut Io<M>, id: SocketId) {
+    pub(crate) fn close<M>(&mut self, io: &mut Io<M>, id: SocketId) {
         io.close(id);
         let Some(link) = self.links.remove(&id) else { return };
         let name = &link.target.host;
@@ -140,7 +140,7 @@ impl Links {
 
     /// Queues `bytes` after all earlier data, even if the link is not connected yet. Returns false, and queues nothing,
     /// if they do not fit.
-    pub fn send<M>(&mut self, io: &mut Io<M>, id: SocketId, bytes: &[u8]) -> bool {
+    pub(crate) fn send<M>(&mut self, io: &mut Io<M>, id: SocketId, bytes: &[u8]) -> bool {
         let Some(link) = self.links.get_mut(&id) else { return false };
         let has_room = link.unsent.len() + bytes.len() <= link.target.max_unsent_bytes;
         if has_room {
@@ -151,17 +151,17 @@ impl Links {
     }
 
     /// Returns the number of bytes sent on a link that the kernel has not accepted yet.
-    pub fn pending_bytes(&self, id: SocketId) -> usize {
+    pub(crate) fn pending_bytes(&self, id: SocketId) -> usize {
         self.links.get(&id).map_or(0, |link| link.unsent.len() + link.sending_bytes)
     }
 
     /// Returns the endpoints of a link. While connecting, the peer is the address being tried.
-    pub fn endpoints(&self, id: SocketId) -> Option<&Endpoints> {
+    pub(crate) fn endpoints(&self, id: SocketId) -> Option<&Endpoints> {
         self.links.get(&id).map(|link| &link.endpoints)
     }
 
     /// Consumes events that concern only the links, and returns all other events to the service.
-    pub fn on_event<'a, M>(&mut self, io: &mut Io<M>, event: Event<'a>) -> Option<Event<'a>> {
+    pub(crate) fn on_event<'a, M>(&mut self, io: &mut Io<M>, event: Event<'a>) -> Option<Event<'a>> {
         if matches!(event, Event::Readable { token } if token == self.token) {
             self.on_answers(io);
             return None;
@@ -186,7 +186,7 @@ impl Links {
     }
 
     /// Fails the links whose name resolution has timed out. Call this periodically.
-    pub fn check_timeouts<M>(&mut self, io: &mut Io<M>, now: Instant) {
+    pub(crate) fn check_timeouts<M>(&mut self, io: &mut Io<M>, now: Instant) {
         for (id, link) in &mut self.links {
             if let Stage::Resolving(since) = link.stage
                 && now.saturating_duration_since(since) >= RESOLVE_TIMEOUT

@@ -35,7 +35,7 @@ impl Cipher {
     }
 }
 
-pub fn versions(protocols: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
+pub(super) fn versions(protocols: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     if protocols.is_empty() {
         return Ok(vec![&TLS13, &TLS12]);
     }
@@ -51,7 +51,7 @@ pub fn versions(protocols: &str) -> Result<Vec<&'static SupportedProtocolVersion
     deprecated,
     reason = "ring has no post-quantum key exchange, but builds much faster than the provider that has"
 )]
-pub fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvider, String> {
+pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvider, String> {
     let mut cipher_suites = select("tls-ciphersuites", ciphersuites, &TLS13_CIPHERS)?;
     cipher_suites.extend(select("tls-ciphers", ciphers, &TLS12_CIPHERS)?);
     // Omit P-384. A rustls server chooses it whenever it is offered, which costs a millisecond and usually a second

@@ -18,7 +18,7 @@ const VERSION_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNu
 const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 
 /// The fields of a certificate, in DER including tag and length.
-pub struct Certificate<'a> {
+pub(super) struct Certificate<'a> {
     /// Whether the certificate has neither a version field nor extensions.
     pub is_version_1: bool,
     /// The part that the signature covers.
@@ -35,7 +35,7 @@ pub struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    pub fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
+    pub(super) fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
         let [signed, _, signature] = elements(der)?[..] else { return None };
         let fields = elements(signed)?;
         let has_tag = |field: &[u8], tag| AnyRef::from_der(field).is_ok_and(|field| field.tag() == tag);
@@ -56,16 +56,16 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    pub fn is_valid_at(&self, now: UnixTime) -> bool {
+    pub(super) fn is_valid_at(&self, now: UnixTime) -> bool {
         (self.validity.not_before.to_unix_duration().as_secs()..=self.not_after_s()).contains(&now.as_secs())
     }
 
-    pub fn has_expired(&self) -> bool {
+    pub(super) fn has_expired(&self) -> bool {
         self.not_after_s() < UnixTime::now().as_secs()
     }
 
     /// Returns whether this certificate may sign other certificates.
-    pub fn is_authority(&self) -> bool {
+    pub(super) fn is_authority(&self) -> bool {
         let flag = || {
             let constraints = decodable::<Extension>(self.extensions?).find(|e| e.extn_id == BasicConstraints::OID)?;
             // Decoding all of `BasicConstraints` would fail for a path length above 255.
@@ -99,7 +99,7 @@ impl Summary {
 }
 
 /// Returns the first common name in a certificate's subject.
-pub fn common_name(der: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn common_name(der: &[u8]) -> Option<Vec<u8>> {
     let subject = elements(Certificate::parse(der)?.subject)?;
     let mut attributes = subject.into_iter().flat_map(decodable::<AttributeTypeAndValue>);
     let name = attributes.find(|attribute| attribute.oid == COMMON_NAME)?.value;
@@ -108,14 +108,14 @@ pub fn common_name(der: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the URIs among a certificate's subject alternative names.
-pub fn uri_names(der: &[u8]) -> Vec<Vec<u8>> {
+pub(crate) fn uri_names(der: &[u8]) -> Vec<Vec<u8>> {
     let der = CertificateDer::from(der);
     let certificate = webpki::EndEntityCert::try_from(&der);
     certificate.iter().flat_map(|certificate| certificate.valid_uri_names()).map(Vec::from).collect()
 }
 
 /// Returns a DER value without its tag and length.
-pub fn content(der: &[u8]) -> Option<&[u8]> {
+pub(super) fn content(der: &[u8]) -> Option<&[u8]> {
     AnyRef::from_der(der).ok().map(AnyRef::value)
 }
 

@@ -38,18 +38,18 @@ pub struct Identity<'a> {
 }
 
 /// Reads files and keeps a digest of all their contents.
-pub struct Files(digest::Context);
+pub(super) struct Files(digest::Context);
 
 impl Files {
-    pub fn new() -> Files {
+    pub(super) fn new() -> Files {
         Files(digest::Context::new(&digest::SHA256))
     }
 
-    pub fn digest(self) -> digest::Digest {
+    pub(super) fn digest(self) -> digest::Digest {
         self.0.finish()
     }
 
-    pub fn identity(&mut self, identity: &Identity<'_>) -> Result<(CertifiedKey, Summary), String> {
+    pub(super) fn identity(&mut self, identity: &Identity<'_>) -> Result<(CertifiedKey, Summary), String> {
         let (cert_file, key_file) = (Path::new(identity.cert_file), Path::new(identity.key_file));
         let chain = self.certificates(cert_file)?;
         let own = chain.first().and_then(|der| Certificate::parse(der).zip(Summary::of(der)));
@@ -64,7 +64,7 @@ impl Files {
     }
 
     /// Loads the CA certificates from a file and a directory. Either name may be empty.
-    pub fn authorities(&mut self, file: &OsStr, dir: &OsStr) -> Result<Vec<CertificateDer<'static>>, String> {
+    pub(super) fn authorities(&mut self, file: &OsStr, dir: &OsStr) -> Result<Vec<CertificateDer<'static>>, String> {
         let mut paths = if dir.is_empty() { Vec::new() } else { hashed_files(Path::new(dir))? };
         paths.extend((!file.is_empty()).then(|| file.into()));
         let mut all = Vec::new();

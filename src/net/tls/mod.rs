@@ -27,10 +27,10 @@ use tracing::{debug, warn};
 
 use crate::base::clock;
 use crate::runtime::Transport;
-pub use certificate::{Summary, common_name, uri_names};
+pub(crate) use certificate::{Summary, common_name, uri_names};
 use files::Files;
-pub use files::Identity;
-pub use resumption::Sessions;
+pub(crate) use files::Identity;
+pub(crate) use resumption::Sessions;
 use stream::Stream;
 use verify::Verifier;
 
@@ -161,10 +161,10 @@ impl Context {
 
 /// TLS for a blocking client. It verifies a node the same way that other nodes do, and its own certificate is optional.
 #[derive(Clone)]
-pub struct Connector(Arc<ClientConfig>);
+pub(crate) struct Connector(Arc<ClientConfig>);
 
 impl Connector {
-    pub fn load(ca_file: &str, identity: Option<Identity<'_>>) -> Result<Connector, String> {
+    pub(crate) fn load(ca_file: &str, identity: Option<Identity<'_>>) -> Result<Connector, String> {
         let (provider, mut files) = (Arc::new(algorithms::provider("", "")?), Files::new());
         let verifier =
             Verifier::new(files.authorities(ca_file.as_ref(), OsStr::new(""))?, ClientAuth::Required, &provider)?;
@@ -179,7 +179,11 @@ impl Connector {
         })))
     }
 
-    pub fn connect(&self, host: &str, stream: TcpStream) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
+    pub(crate) fn connect(
+        &self,
+        host: &str,
+        stream: TcpStream,
+    ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
         Ok(StreamOwned::new(client_connection(&self.0, host)?, stream))
     }
 }
@@ -209,17 +213,17 @@ impl fmt::Debug for Context {
 
 /// Returns whether the first bytes of a connection are a handshake record with a ClientHello.
 #[inline]
-pub fn is_client_hello(bytes: &[u8]) -> bool {
+pub(crate) fn is_client_hello(bytes: &[u8]) -> bool {
     matches!(bytes, [22, 3, _, _, _, 1, ..])
 }
 
 /// Returns whether `error` is a TLS failure rather than a network failure.
-pub fn is_failure(error: &io::Error) -> bool {
+pub(crate) fn is_failure(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
 }
 
 /// Logs a TLS failure with a peer. Failures beyond [`WARNINGS_PER_SECOND`] are logged at level `verbose`.
-pub fn log_failure(peer: Option<SocketAddr>, reason: impl fmt::Display) {
+pub(crate) fn log_failure(peer: Option<SocketAddr>, reason: impl fmt::Display) {
     /// The current second, and the failures in it.
     static RECENT: Mutex<(u64, u32)> = Mutex::new((0, 0));
     let second = clock::unix_ms() / 1000;

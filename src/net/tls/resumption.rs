@@ -24,7 +24,7 @@ pub struct Sessions {
     pub timeout_s: u32,
 }
 
-pub fn configure(server: &mut ServerConfig, sessions: Option<Sessions>) -> Result<(), rustls::Error> {
+pub(super) fn configure(server: &mut ServerConfig, sessions: Option<Sessions>) -> Result<(), rustls::Error> {
     let Some(Sessions { cache_size, timeout_s }) = sessions else {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

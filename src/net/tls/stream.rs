@@ -8,14 +8,14 @@ use rustls::{CertificateError, Connection, Error, HandshakeKind, InvalidMessage}
 use super::certificate::Certificate;
 use crate::runtime::{Progress, Transport};
 
-pub struct Stream {
+pub(super) struct Stream {
     connection: Connection,
     /// The error from a failed encryption. A close notification has been sent, and the next receive returns this error.
     send_error: Option<io::Error>,
 }
 
 impl Stream {
-    pub fn new(mut connection: Connection) -> Stream {
+    pub(super) fn new(mut connection: Connection) -> Stream {
         // The caller bounds each send, and the records are drained immediately.
         connection.set_buffer_limit(None);
         Stream { connection, send_error: None }

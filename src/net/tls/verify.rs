@@ -25,7 +25,7 @@ use super::certificate::{Certificate, content};
 type Signed = Result<HandshakeSignatureValid, Error>;
 
 #[derive(Debug)]
-pub struct Verifier {
+pub(super) struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
     /// The trusted certificates that may sign others. `root_keys` holds their public keys in the same order.
     roots: Arc<RootCertStore>,
@@ -37,7 +37,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    pub fn new(
+    pub(super) fn new(
         trusted: Vec<CertificateDer<'static>>,
         client_auth: ClientAuth,
         provider: &Arc<CryptoProvider>,

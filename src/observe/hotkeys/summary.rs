@@ -28,7 +28,7 @@ struct Counter {
 }
 
 #[derive(Clone, Default)]
-pub struct Summary {
+pub(super) struct Summary {
     /// The counters, keyed by the hash of the untruncated key.
     counters: HashMap<u64, Counter>,
     /// An upper bound on the weight of any untracked key.
@@ -36,7 +36,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub fn add(&mut self, hash: u64, key: &[u8], weight: u64) {
+    pub(super) fn add(&mut self, hash: u64, key: &[u8], weight: u64) {
         if let Some(counter) = self.counters.get_mut(&hash) {
             counter.weight += weight;
             return;
@@ -57,7 +57,7 @@ impl Summary {
 }
 
 /// Returns the `count` heaviest keys across several summaries, heaviest first.
-pub fn heaviest<'a>(summaries: impl Iterator<Item = &'a Summary>, count: usize) -> Vec<(&'a [u8], u64)> {
+pub(super) fn heaviest<'a>(summaries: impl Iterator<Item = &'a Summary>, count: usize) -> Vec<(&'a [u8], u64)> {
     let mut sums: HashMap<u64, (&[u8], u64)> = HashMap::new();
     for (hash, counter) in summaries.flat_map(|summary| &summary.counters) {
         sums.entry(*hash).or_insert((&counter.name, 0)).1 += counter.weight;

@@ -30,7 +30,7 @@ pub(super) const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 const MAX_PIECES: usize = 1024;
 
 /// The path of the manifest, relative to `dir`.
-pub fn manifest_name(dir_name: &str, file_name: &str) -> String {
+pub(crate) fn manifest_name(dir_name: &str, file_name: &str) -> String {
     Names::new(dir_name, file_name).manifest()
 }
 

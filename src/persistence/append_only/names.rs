@@ -1,44 +1,44 @@
 //! File names of the append-only file. They match Redis's, except for unfinished files.
 
 /// The folder and the common prefix of the file names.
-pub struct Names {
+pub(super) struct Names {
     pub folder: String,
     pub file: String,
 }
 
 impl Names {
-    pub fn new(folder: &str, file: &str) -> Names {
+    pub(super) fn new(folder: &str, file: &str) -> Names {
         Names { folder: folder.to_owned(), file: file.to_owned() }
     }
 
     /// Returns the path of `name` relative to the storage root.
-    pub fn within(&self, name: &str) -> String {
+    pub(super) fn within(&self, name: &str) -> String {
         format!("{}/{name}", self.folder)
     }
 
-    pub fn base(&self, number: u64) -> String {
+    pub(super) fn base(&self, number: u64) -> String {
         format!("{}.{number}.base.rdb", self.file)
     }
 
-    pub fn increment(&self, number: u64) -> String {
+    pub(super) fn increment(&self, number: u64) -> String {
         format!("{}.{number}.incr.aof", self.file)
     }
 
     /// Returns the manifest's path. Like the temporary names, it includes the folder.
-    pub fn manifest(&self) -> String {
+    pub(super) fn manifest(&self) -> String {
         self.within(&format!("{}.manifest", self.file))
     }
 
-    pub fn new_manifest(&self) -> String {
+    pub(super) fn new_manifest(&self) -> String {
         self.temporary("manifest")
     }
 
-    pub fn new_base(&self) -> String {
+    pub(super) fn new_base(&self) -> String {
         self.temporary("base")
     }
 
     /// Returns the path of the marker file that exists while the first parts have no manifest yet.
-    pub fn creation_marker(&self) -> String {
+    pub(super) fn creation_marker(&self) -> String {
         self.temporary("begun")
     }
 
@@ -47,18 +47,18 @@ impl Names {
     }
 
     /// The number in the name of an increment.
-    pub fn increment_number(&self, name: &str) -> Option<u64> {
+    pub(super) fn increment_number(&self, name: &str) -> Option<u64> {
         name.strip_prefix(&self.file)?.strip_prefix('.')?.strip_suffix(".incr.aof")?.parse().ok()
     }
 
-    pub fn is_temporary(&self, name: &str) -> bool {
+    pub(super) fn is_temporary(&self, name: &str) -> bool {
         let rest = name.strip_prefix("temp-").and_then(|rest| rest.strip_prefix(&self.file));
         rest.is_some_and(|rest| rest.starts_with('.'))
     }
 
     /// Whether `name` is a base or increment written by Basalt or Redis: `appendonly.aof.1.base.rdb`, or
     /// `appendonly.aof` for Redis 6.
-    pub fn is_part(&self, name: &str) -> bool {
+    pub(super) fn is_part(&self, name: &str) -> bool {
         let Some(rest) = name.strip_prefix(&self.file) else { return false };
         let words: Vec<&str> = rest.split('.').collect();
         match words[..] {

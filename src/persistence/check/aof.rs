@@ -18,7 +18,7 @@ use crate::rdb::{SIGNATURE_BYTES, has_signature};
 use crate::types::byte_text;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     /// Whether a damaged end may be cut off.
     pub fixes: bool,
     /// Commands run after this Unix time are truncated.
@@ -27,7 +27,7 @@ pub struct Options {
 
 impl Options {
     /// Parses the arguments into the options and the file path.
-    pub fn parse(args: &[OsString]) -> Option<(Options, &OsStr)> {
+    pub(crate) fn parse(args: &[OsString]) -> Option<(Options, &OsStr)> {
         let (path, args) = args.split_last()?;
         let mut options = Options::default();
         let mut args = args.iter();
@@ -53,7 +53,7 @@ struct Part<'a> {
     is_last: bool,
 }
 
-pub struct Session<'a> {
+pub(crate) struct Session<'a> {
     pub options: Options,
     pub out: &'a mut dyn Write,
     pub input: &'a mut dyn BufRead,
@@ -61,7 +61,7 @@ pub struct Session<'a> {
 
 impl Session<'_> {
     /// Checks a file, or all files of a manifest. Returns whether they are valid, possibly after a repair.
-    pub fn check(&mut self, path: &Path) -> io::Result<bool> {
+    pub(crate) fn check(&mut self, path: &Path) -> io::Result<bool> {
         let mut text = Vec::new();
         let read = File::open(path).and_then(|file| file.take(MAX_MANIFEST_BYTES).read_to_end(&mut text));
         if let Err(error) = read {

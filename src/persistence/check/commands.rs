@@ -18,7 +18,7 @@ const SECTOR_BYTES: usize = 512;
 
 /// The result of scanning an append-only file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scan {
+pub(crate) struct Scan {
     /// The offset after the last complete command that is not part of an unfinished transaction.
     pub valid_bytes: usize,
     /// The line number at that offset. An argument counts as one line, whatever it contains.
@@ -31,7 +31,7 @@ pub struct Scan {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     /// The file ends cleanly.
     Whole,
     /// The remaining commands are later than the requested timestamp.
@@ -50,7 +50,7 @@ struct Scanner<'s, 'a> {
 }
 
 /// Scans the commands starting at offset `from`, up to the Unix time `until_s`.
-pub fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan {
+pub(crate) fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan {
     let mut scanner = Scanner { source, at: from, line: 1, transaction: None, is_torn: false, is_in_argument: false };
     loop {
         let (whole_bytes, line) = (scanner.at, scanner.line);

@@ -2,7 +2,8 @@
 //! wrong.
 
 /// What the operator can do about a conversion.
-pub const ADVICE: &str = "Undo that change or restore the original file; editors and git must treat it as binary.";
+pub(crate) const ADVICE: &str =
+    "Undo that change or restore the original file; editors and git must treat it as binary.";
 
 const SIGNATURES: [(&[u8], &str); 7] = [
     (b"\xef\xbb\xbf", "it has a byte order mark"),
@@ -15,7 +16,7 @@ const SIGNATURES: [(&[u8], &str); 7] = [
 ];
 
 /// Names the conversion that explains `bytes`, which begin where a file or one of its commands should begin.
-pub fn conversion(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn conversion(bytes: &[u8]) -> Option<&'static str> {
     if let Some((_, name)) = SIGNATURES.iter().find(|(signature, _)| bytes.starts_with(signature)) {
         return Some(name);
     }

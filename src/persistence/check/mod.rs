@@ -6,9 +6,9 @@
 //! - Only the end of an append-only file is ever changed, and only with `--fix` or `--truncate-to-timestamp`.
 //! - Truncated bytes are kept in a side file.
 
-pub mod aof;
-pub mod commands;
-pub mod conversion;
+pub(crate) mod aof;
+pub(crate) mod commands;
+pub(crate) mod conversion;
 pub mod rdb;
 pub mod source;
 

@@ -21,7 +21,7 @@ const KEEP_BYTES: usize = 1 << 20;
 
 /// Metadata for a batch of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contents {
+pub(crate) struct Contents {
     pub db: u16,
     /// A slot range that contains all keys of the batch.
     pub slots: RangeInclusive<u16>,
@@ -29,7 +29,7 @@ pub struct Contents {
 }
 
 /// Encodes frames, reusing its buffers.
-pub struct FrameEncoder {
+pub(crate) struct FrameEncoder {
     table: CompressTable,
     compressed: Vec<u8>,
     /// The number of frames still to be stored without trying compression.
@@ -43,12 +43,12 @@ impl Default for FrameEncoder {
 }
 
 impl FrameEncoder {
-    pub fn new() -> FrameEncoder {
+    pub(crate) fn new() -> FrameEncoder {
         FrameEncoder::default()
     }
 
     /// Returns the frame for a batch of records. Allocates only the frame.
-    pub fn encode(&mut self, contents: &Contents, records: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode(&mut self, contents: &Contents, records: &[u8]) -> Vec<u8> {
         let (payload, flags) = match self.compress(records) {
             Some(len) => (&self.compressed[..len], FLAG_LZ4),
             None => (records, 0),
@@ -94,14 +94,14 @@ impl FrameEncoder {
 
 /// Frame and record counts, for the end frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub(crate) struct Totals {
     pub frames: u64,
     pub records: u64,
 }
 
 impl Totals {
     /// Counts a frame produced by [`FrameEncoder::encode`].
-    pub fn add(&mut self, frame: &[u8]) {
+    pub(crate) fn add(&mut self, frame: &[u8]) {
         if let Ok(header) = FrameHeader::decode(frame) {
             self.frames += 1;
             self.records += header.records;
@@ -109,7 +109,7 @@ impl Totals {
     }
 
     /// Returns the frame that ends the snapshot.
-    pub fn end_frame(&self) -> Vec<u8> {
+    pub(crate) fn end_frame(&self) -> Vec<u8> {
         let header = FrameHeader {
             payload_len: 0,
             mark: MARK | FLAG_END,
@@ -125,7 +125,7 @@ impl Totals {
 }
 
 /// Returns the frame for a function library.
-pub fn library_frame(code: &[u8]) -> Vec<u8> {
+pub(crate) fn library_frame(code: &[u8]) -> Vec<u8> {
     let len = code.len() as u64;
     sealed(
         FrameHeader { payload_len: len, records_len: len, mark: MARK | FLAG_LIBRARY, ..FrameHeader::default() },

@@ -31,19 +31,15 @@
 mod encode;
 mod read;
 
-pub use encode::{Contents, FrameEncoder, Totals, library_frame};
-pub use read::{Frame, FrameItem, FrameReader, FrameRecords, decode_frame};
+pub(crate) use encode::{Contents, FrameEncoder, Totals, library_frame};
+pub(crate) use read::{Frame, FrameItem, FrameReader, decode_frame};
 
 use std::ops::RangeInclusive;
 
 use super::{Reason, take_array};
 
-/// The target size of a frame's uncompressed records: large enough to compress well and keep the message count low, and
-/// small enough to process in one event loop iteration.
-pub const TARGET_BYTES: usize = 128 << 10;
-
 /// The maximum size of a frame's records, excluding the last record.
-pub const MAX_BEFORE_LAST_RECORD: usize = 4 << 20;
+pub(crate) const MAX_BEFORE_LAST_RECORD: usize = 4 << 20;
 
 /// A bound on the opcodes, types and lengths of a record, excluding its two strings.
 const RECORD_OVERHEAD: u64 = 64;
@@ -56,14 +52,14 @@ const CHECKSUM_AT: usize = 12;
 const CHECKSUM_END: usize = 20;
 
 /// The magic number in the upper 16 bits of each frame's mark field. It distinguishes a frame from other bytes.
-pub const MARK: u32 = 0xba5a_0000;
+pub(crate) const MARK: u32 = 0xba5a_0000;
 const FLAG_LZ4: u32 = 1;
 const FLAG_END: u32 = 2;
 const FLAG_LIBRARY: u32 = 8;
 
 /// The header of the whole snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Preamble {
+pub(crate) struct Preamble {
     pub databases: u32,
     pub shards: u32,
     /// The database selected in the replication stream after the snapshot.
@@ -73,7 +69,7 @@ pub struct Preamble {
 }
 
 impl Preamble {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = PREAMBLE_MAGIC.to_vec();
         out.extend_from_slice(&self.databases.to_le_bytes());
         out.extend_from_slice(&self.shards.to_le_bytes());

@@ -15,7 +15,7 @@ const MAX_LZ4_EXPANSION: u64 = 255;
 
 /// An item in a stream of frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FrameItem {
+pub(crate) enum FrameItem {
     /// The first item.
     Preamble(Preamble),
     Frame(Frame),
@@ -25,7 +25,7 @@ pub enum FrameItem {
 
 /// A complete frame. Its payload is unverified until [`decode_frame`] is called.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Frame {
+pub(crate) struct Frame {
     /// The frame's byte offset in the stream.
     pub offset: u64,
     header: FrameHeader,
@@ -33,22 +33,22 @@ pub struct Frame {
 }
 
 impl Frame {
-    pub fn db(&self) -> u16 {
+    pub(crate) fn db(&self) -> u16 {
         self.header.db
     }
 
     /// Returns the slot range of the keys, according to the unverified header.
-    pub fn slots(&self) -> RangeInclusive<u16> {
+    pub(crate) fn slots(&self) -> RangeInclusive<u16> {
         self.header.slots()
     }
 
     /// Returns the number of records, according to the unverified header.
-    pub fn records(&self) -> u64 {
+    pub(crate) fn records(&self) -> u64 {
         self.header.records
     }
 
     /// Verifies and returns the code if this frame holds a function library.
-    pub fn library(&self) -> Result<Option<&[u8]>, Error> {
+    pub(crate) fn library(&self) -> Result<Option<&[u8]>, Error> {
         if self.header.mark != MARK | FLAG_LIBRARY {
             return Ok(None);
         }
@@ -57,12 +57,8 @@ impl Frame {
     }
 
     /// Returns the encoded size in bytes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
     }
 
     fn error(&self, reason: Reason) -> Error {
@@ -79,7 +75,7 @@ enum State {
 }
 
 /// Reads the preamble and frames from a stream that arrives in arbitrary chunks.
-pub struct FrameReader {
+pub(crate) struct FrameReader {
     max_string_bytes: u64,
     state: State,
     /// The bytes received so far of the current preamble or frame.
@@ -91,7 +87,7 @@ pub struct FrameReader {
 
 impl FrameReader {
     /// Creates a reader that rejects frames so long that they must hold a string over `max_string_bytes`.
-    pub fn new(max_string_bytes: u64) -> FrameReader {
+    pub(crate) fn new(max_string_bytes: u64) -> FrameReader {
         FrameReader {
             max_string_bytes,
             state: State::Preamble,
@@ -105,7 +101,7 @@ impl FrameReader {
     /// consumed, or if the stream has ended and the remaining input is not part of it.
     ///
     /// Errors are fatal.
-    pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<FrameItem>, Error> {
+    pub(crate) fn next(&mut self, input: &mut &[u8]) -> Result<Option<FrameItem>, Error> {
         loop {
             let wanted = match self.state {
                 State::Preamble => PREAMBLE_BYTES as u64,
@@ -179,12 +175,13 @@ impl FrameReader {
     }
 
     /// Returns whether [`FrameItem::End`] has been returned.
-    pub fn has_ended(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn has_ended(&self) -> bool {
         self.state == State::Ended
     }
 
     /// Returns the number of bytes consumed so far.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset + self.arriving.len() as u64
     }
 
@@ -194,7 +191,7 @@ impl FrameReader {
     }
 
     /// Call at the end of the input. Fails unless the stream has ended.
-    pub fn finish(&self) -> Result<(), Error> {
+    pub(crate) fn finish(&self) -> Result<(), Error> {
         match self.state {
             State::Ended => Ok(()),
             _ => Err(Error { offset: self.offset(), reason: Reason::Incomplete { missing: 1 } }),
@@ -209,7 +206,7 @@ fn verify(header: &FrameHeader, frame: &[u8]) -> Result<(), Reason> {
 }
 
 /// Verifies a frame and returns its records, decompressing into `scratch` if needed.
-pub fn decode_frame<'a>(
+pub(crate) fn decode_frame<'a>(
     frame: &'a Frame,
     scratch: &'a mut Vec<u8>,
     max_string_bytes: u64,
@@ -240,7 +237,7 @@ fn decompress<'a>(payload: &[u8], len: u64, scratch: &'a mut Vec<u8>) -> Result<
 }
 
 /// An iterator over the records of a frame. It ends after an error.
-pub struct FrameRecords<'a> {
+pub(crate) struct FrameRecords<'a> {
     frame: &'a Frame,
     records: Records<'a>,
     left: u64,

@@ -48,17 +48,17 @@ thread_local! {
 }
 
 /// Returns the RDB type byte of a compact hash.
-pub fn type_of_packed(bytes: &[u8]) -> u8 {
+pub(super) fn type_of_packed(bytes: &[u8]) -> u8 {
     if compact::earliest_expiry(bytes).is_some() { EXPIRING_LISTPACK } else { LISTPACK }
 }
 
 /// Returns the RDB type byte of a full hash.
-pub fn type_of(hash: &Hash) -> u8 {
+pub(super) fn type_of(hash: &Hash) -> u8 {
     if hash.earliest_expiry().is_some() { EXPIRING } else { PLAIN }
 }
 
 /// Appends a compact hash.
-pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
+pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     let mut scratch = SCRATCH.take();
     scratch.clear();
     let mut listpack = ListpackWriter::new(&mut scratch);
@@ -87,7 +87,7 @@ pub fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
 }
 
 /// Appends a full hash.
-pub fn write(out: &mut Vec<u8>, hash: &Hash, compression: Compression) {
+pub(super) fn write(out: &mut Vec<u8>, hash: &Hash, compression: Compression) {
     write_earliest(out, hash);
     length::write(out, hash.len() as u64);
     let earliest_ms = hash.earliest_expiry();
@@ -95,7 +95,7 @@ pub fn write(out: &mut Vec<u8>, hash: &Hash, compression: Compression) {
 }
 
 /// Appends the earliest expiry of a full hash, if any. It precedes the field count.
-pub fn write_earliest(out: &mut Vec<u8>, hash: &Hash) {
+pub(super) fn write_earliest(out: &mut Vec<u8>, hash: &Hash) {
     if let Some(earliest_ms) = hash.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
@@ -103,7 +103,7 @@ pub fn write_earliest(out: &mut Vec<u8>, hash: &Hash) {
 
 /// Appends one field of a full hash. `earliest_ms` is the earliest expiry in the hash.
 #[inline]
-pub fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64>, compression: Compression) {
+pub(super) fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64>, compression: Compression) {
     if let Some(earliest_ms) = earliest_ms {
         length::write(out, pair.expire_at_ms().map_or(0, |at_ms| at_ms - earliest_ms + 1));
     }
@@ -112,7 +112,7 @@ pub fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64>, comp
 }
 
 /// Skips a hash in `input` without decoding it.
-pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     if matches!(kind, EXPIRING | EXPIRING_LISTPACK) {
         take(input, EARLIEST_BYTES)?;
     }
@@ -138,7 +138,7 @@ pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Re
 }
 
 /// Reads a hash from `input`.
-pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let limits = encodings.hash;
     match kind {
         PLAIN | EXPIRING | EXPIRING_VALKEY => read_pairs(kind, input, max_string_bytes, limits),

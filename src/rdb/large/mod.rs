@@ -22,10 +22,10 @@ use crate::types::zset::{Zset, compact as compact_zset};
 use crate::types::{Encodings, Object};
 
 /// The first byte of a record that continues its key's value. Used only in frames.
-pub const PART: u8 = 0xf3;
+pub(super) const PART: u8 = 0xf3;
 
 /// The element count from which a value is written in pieces. Smaller values take less than a millisecond.
-pub const LARGE_ELEMENTS: usize = 2048;
+pub(super) const LARGE_ELEMENTS: usize = 2048;
 
 /// The number of elements written between checks of the piece length.
 const STEP_ELEMENTS: usize = 64;

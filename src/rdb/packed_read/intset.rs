@@ -6,7 +6,7 @@ const HEADER_BYTES: usize = 8;
 
 /// A validated, non-empty intset.
 #[derive(Clone, Copy, Debug)]
-pub struct Intset<'a> {
+pub(crate) struct Intset<'a> {
     integers: Integers<'a>,
 }
 
@@ -37,7 +37,7 @@ impl Integers<'_> {
 }
 
 impl<'a> Intset<'a> {
-    pub fn new(blob: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn new(blob: &'a [u8]) -> Result<Self, Error> {
         let Some(([a, b, c, d, e, f, g, h], rest)) = blob.split_first_chunk::<HEADER_BYTES>() else {
             return Err(Flaw::TooShort.at(0));
         };
@@ -62,12 +62,12 @@ impl<'a> Intset<'a> {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.integers.len()
     }
 
     /// Returns the integers in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = i64> + use<'a> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = i64> + use<'a> {
         let integers = self.integers;
         (0..integers.len()).map_while(move |index| integers.get(index))
     }

@@ -7,13 +7,13 @@ use super::{Error, Flaw, Listpack, Ziplist};
 use crate::types::packed::Item;
 
 /// The node kind for one large element.
-pub const PLAIN: u64 = 1;
+pub(crate) const PLAIN: u64 = 1;
 /// The node kind for a listpack.
-pub const PACKED: u64 = 2;
+pub(crate) const PACKED: u64 = 2;
 
 /// A validated list node.
 #[derive(Clone, Copy, Debug)]
-pub enum ListNode<'a> {
+pub(crate) enum ListNode<'a> {
     Plain(&'a [u8]),
     Listpack(Listpack<'a>),
     Ziplist(Ziplist<'a>),
@@ -21,12 +21,12 @@ pub enum ListNode<'a> {
 
 impl<'a> ListNode<'a> {
     /// Validates a node of a type 14 list.
-    pub fn of_ziplist(blob: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn of_ziplist(blob: &'a [u8]) -> Result<Self, Error> {
         Ziplist::new(blob).map(ListNode::Ziplist)
     }
 
     /// Validates a node of a type 18 list.
-    pub fn of_kind(kind: u64, blob: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn of_kind(kind: u64, blob: &'a [u8]) -> Result<Self, Error> {
         match kind {
             PLAIN if blob.is_empty() => Err(Flaw::Empty.at(0)),
             PLAIN => Ok(ListNode::Plain(blob)),
@@ -36,7 +36,7 @@ impl<'a> ListNode<'a> {
     }
 
     /// Calls `each` for every element.
-    pub fn for_each(&self, mut each: impl FnMut(Item<'a>)) {
+    pub(crate) fn for_each(&self, mut each: impl FnMut(Item<'a>)) {
         match self {
             ListNode::Plain(text) => each(Item::of(text)),
             ListNode::Listpack(listpack) => listpack.iter().for_each(each),

@@ -21,13 +21,13 @@ const MAX_BACK_LENGTH_BYTES: usize = 5;
 
 /// A validated listpack.
 #[derive(Clone, Copy, Debug)]
-pub struct Listpack<'a> {
+pub(crate) struct Listpack<'a> {
     body: &'a [u8],
     count: usize,
 }
 
 impl<'a> Listpack<'a> {
-    pub fn new(blob: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn new(blob: &'a [u8]) -> Result<Self, Error> {
         let Some((header, _)) = blob.split_first_chunk::<HEADER_BYTES>() else { return Err(Flaw::TooShort.at(0)) };
         let body = match blob.split_last() {
             Some((&END, body)) if body.len() >= HEADER_BYTES => body,
@@ -51,11 +51,11 @@ impl<'a> Listpack<'a> {
         Ok(Self { body, count: counted })
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Item<'a>> + use<'a> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Item<'a>> + use<'a> {
         let (body, mut at) = (self.body, HEADER_BYTES);
         std::iter::from_fn(move || {
             let (item, next) = element(body, at).ok()?;
@@ -102,7 +102,7 @@ fn string<'a>(body: &Body<'a>, at: usize, len: usize) -> Result<(Item<'a>, usize
 
 /// Encodes the back-length that follows an element: seven bits per byte, most significant first, with the high bit set
 /// on all bytes but the first.
-pub fn back_length(len: usize, room: &mut [u8; MAX_BACK_LENGTH_BYTES]) -> &[u8] {
+pub(crate) fn back_length(len: usize, room: &mut [u8; MAX_BACK_LENGTH_BYTES]) -> &[u8] {
     // These are Redis's thresholds, which are off by one: the largest value that would fit in n bytes is written in n +
     // 1.
     let bytes = match len {

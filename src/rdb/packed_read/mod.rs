@@ -25,15 +25,15 @@ mod zipmap;
 
 use std::fmt;
 
-pub use intset::Intset;
-pub use list_node::{ListNode, PACKED, PLAIN};
-pub use listpack::{Listpack, back_length};
-pub use ziplist::Ziplist;
-pub use zipmap::Zipmap;
+pub(super) use intset::Intset;
+pub(super) use list_node::{ListNode, PACKED, PLAIN};
+pub(super) use listpack::{Listpack, back_length};
+pub(super) use ziplist::Ziplist;
+pub(super) use zipmap::Zipmap;
 
 /// The kind of corruption in a packed encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flaw {
+pub(super) enum Flaw {
     /// The data is shorter than the minimum size.
     TooShort,
     /// The size in the header differs from the actual size.
@@ -62,7 +62,7 @@ pub enum Flaw {
 
 /// A flaw and its byte offset within the packed data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Error {
+pub(super) struct Error {
     pub offset: usize,
     pub flaw: Flaw,
 }

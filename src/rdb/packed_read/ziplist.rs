@@ -22,7 +22,7 @@ const LONG_LENGTH: u8 = 0xfe;
 
 /// A validated ziplist.
 #[derive(Clone, Copy, Debug)]
-pub struct Ziplist<'a> {
+pub(crate) struct Ziplist<'a> {
     body: &'a [u8],
     count: usize,
 }
@@ -34,7 +34,7 @@ struct Element<'a> {
 }
 
 impl<'a> Ziplist<'a> {
-    pub fn new(blob: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn new(blob: &'a [u8]) -> Result<Self, Error> {
         let Some((header, _)) = blob.split_first_chunk::<HEADER_BYTES>() else { return Err(Flaw::TooShort.at(0)) };
         let body = match blob.split_last() {
             Some((&END, body)) if body.len() >= HEADER_BYTES => body,
@@ -55,11 +55,11 @@ impl<'a> Ziplist<'a> {
         Ok(Self { body, count })
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Item<'a>> + use<'a> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Item<'a>> + use<'a> {
         let (body, mut at) = (self.body, HEADER_BYTES);
         std::iter::from_fn(move || {
             let element = element(body, at).ok()?;

@@ -12,13 +12,13 @@ const UNCOUNTED: u8 = 0xfe;
 
 /// A validated, non-empty zipmap.
 #[derive(Clone, Copy, Debug)]
-pub struct Zipmap<'a> {
+pub(crate) struct Zipmap<'a> {
     body: &'a [u8],
     count: usize,
 }
 
 impl<'a> Zipmap<'a> {
-    pub fn new(blob: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn new(blob: &'a [u8]) -> Result<Self, Error> {
         let (Some(&announced), Some((&end, body))) = (blob.first(), blob.split_last()) else {
             return Err(Flaw::TooShort.at(0));
         };
@@ -43,12 +43,12 @@ impl<'a> Zipmap<'a> {
     }
 
     /// Returns the number of fields.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
     /// Returns the field-value pairs.
-    pub fn iter(&self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> + use<'a> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> + use<'a> {
         let (body, mut at) = (self.body, HEADER_BYTES);
         std::iter::from_fn(move || {
             let (field, value, next) = pair(body, at).ok()?;

@@ -18,14 +18,14 @@ const LARGE_ELEMENT_BYTES: usize = 1 << 30;
 
 /// A node that was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub(crate) struct Written {
     pub kind: u64,
     /// The index of the first element of the next node.
     pub next: u64,
 }
 
 /// Returns the number of nodes that are written for `list`.
-pub fn node_count(list: &List) -> u64 {
+pub(crate) fn node_count(list: &List) -> u64 {
     if is_one_node(list) { 1 } else { list.nodes() }
 }
 
@@ -34,7 +34,7 @@ fn is_one_node(list: &List) -> bool {
 }
 
 /// Appends the node that starts at index `element`. Returns `None` past the end of the list.
-pub fn write_node(list: &List, element: u64, out: &mut Vec<u8>) -> Option<Written> {
+pub(crate) fn write_node(list: &List, element: u64, out: &mut Vec<u8>) -> Option<Written> {
     if is_one_node(list) {
         return (element == 0).then(|| {
             let mut listpack = ListpackWriter::new(out);
@@ -54,7 +54,7 @@ pub fn write_node(list: &List, element: u64, out: &mut Vec<u8>) -> Option<Writte
 }
 
 /// Appends packed elements, such as a compact list, as one node. Returns the node's kind and element count.
-pub fn write_run(run: &[u8], out: &mut Vec<u8>) -> (u64, u64) {
+pub(crate) fn write_run(run: &[u8], out: &mut Vec<u8>) -> (u64, u64) {
     if let Some((Item::Str(text), _)) = packed::first(run)
         && text.len() >= LARGE_ELEMENT_BYTES
     {

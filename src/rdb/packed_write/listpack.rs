@@ -10,20 +10,20 @@ const UNCOUNTED: usize = u16::MAX as usize;
 
 /// Builds a listpack at the end of a vector.
 #[derive(Debug)]
-pub struct ListpackWriter<'a> {
+pub(crate) struct ListpackWriter<'a> {
     out: &'a mut Vec<u8>,
     start: usize,
     count: usize,
 }
 
 impl<'a> ListpackWriter<'a> {
-    pub fn new(out: &'a mut Vec<u8>) -> Self {
+    pub(crate) fn new(out: &'a mut Vec<u8>) -> Self {
         let start = out.len();
         out.extend_from_slice(&[0; HEADER_BYTES]);
         Self { out, start, count: 0 }
     }
 
-    pub fn push(&mut self, item: Item<'_>) {
+    pub(crate) fn push(&mut self, item: Item<'_>) {
         let start = self.out.len();
         match item {
             Item::Int(number) => self.push_integer(number),
@@ -63,7 +63,7 @@ impl<'a> ListpackWriter<'a> {
     }
 
     /// Completes the listpack, which must be smaller than 4 GiB.
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         self.out.push(END);
         let len = self.out.len() - self.start;
         let len = u32::try_from(len).unwrap_or_else(|_| panic!("a listpack of {len} bytes"));

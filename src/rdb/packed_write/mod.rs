@@ -4,7 +4,7 @@
 //! The output is byte-identical to that of Redis 7.0 for the same elements. Knows nothing of RDB strings, lengths and
 //! compression.
 
-pub mod list;
+pub(super) mod list;
 mod listpack;
 
-pub use listpack::ListpackWriter;
+pub(super) use listpack::ListpackWriter;

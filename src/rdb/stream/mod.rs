@@ -14,12 +14,12 @@ mod read;
 mod tests;
 mod write;
 
-pub use read::{Flaw, read, skip};
-pub use write::{write, write_blocks, write_metadata, write_part};
+pub(super) use read::{Flaw, read, skip};
+pub(super) use write::{write, write_blocks, write_metadata, write_part};
 
 const LISTPACKS: u8 = 15;
 /// The type that Basalt writes.
-pub const LISTPACKS_2: u8 = 19;
+pub(super) const LISTPACKS_2: u8 = 19;
 const LISTPACKS_3: u8 = 21;
 const LISTPACKS_4: u8 = 26;
 const LISTPACKS_5: u8 = 27;

@@ -64,7 +64,7 @@ impl From<Flaw> for Reason {
 }
 
 /// Skips a stream of type `kind` in `input` without decoding it.
-pub fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(crate) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     let kind = known(kind)?;
     for _ in 0..length::read_plain(input)? {
         string::skip(input, max_string_bytes)?;
@@ -128,7 +128,7 @@ fn known(kind: u8) -> Result<u8, Reason> {
 }
 
 /// Reads a stream of type `kind` from `input`. An empty stream is valid.
-pub fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<Value, Reason> {
+pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<Value, Reason> {
     let stream = read_stream(known(kind)?, input, max_string_bytes)?;
     Ok(Value::Object(Box::new(Object::Stream(stream))))
 }

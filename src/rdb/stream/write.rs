@@ -11,7 +11,7 @@ use crate::types::stream::load::{Block, Delta, Fields, flags};
 use crate::types::stream::{Group, Id, Stream};
 
 /// Appends a stream, without its type.
-pub fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression) {
+pub(crate) fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression) {
     length::write(out, stream.log().blocks() as u64);
     write_blocks(out, stream, Id::MIN, usize::MAX, compression);
     write_metadata(out, stream, stream.len(), compression);
@@ -19,7 +19,13 @@ pub fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression) {
 
 /// Appends about `budget` bytes of blocks, starting at ID `from`, as a self-contained stream. The last part carries the
 /// stream's counters and groups. Returns the ID at which the next part starts, if any.
-pub fn write_part(out: &mut Vec<u8>, stream: &Stream, from: Id, budget: usize, compression: Compression) -> Option<Id> {
+pub(crate) fn write_part(
+    out: &mut Vec<u8>,
+    stream: &Stream,
+    from: Id,
+    budget: usize,
+    compression: Compression,
+) -> Option<Id> {
     let mut blocks = Vec::new();
     let next = write_blocks(&mut blocks, stream, from, budget, compression);
     let (mut count, mut entries, mut last_id) = (0, 0, from);
@@ -44,7 +50,7 @@ pub fn write_part(out: &mut Vec<u8>, stream: &Stream, from: Id, budget: usize, c
 
 /// Appends blocks starting at ID `from`, without their count, until `out` is at least `target_len` bytes long. Returns
 /// the ID of the next block, if any.
-pub fn write_blocks(
+pub(crate) fn write_blocks(
     out: &mut Vec<u8>,
     stream: &Stream,
     from: Id,
@@ -66,7 +72,7 @@ pub fn write_blocks(
 }
 
 /// Appends the counters and groups that follow the blocks. `entries` is the entry count of those blocks.
-pub fn write_metadata(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression: Compression) {
+pub(crate) fn write_metadata(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression: Compression) {
     let log = stream.log();
     length::write(out, entries);
     write_id(out, log.last_id());

@@ -10,7 +10,7 @@ use crate::runtime::ring::Wait;
 use crate::runtime::socket::Socket;
 
 /// The operations of an I/O driver. [`Io`](super::Io) calls them only when the socket's state allows it.
-pub trait Driver {
+pub(super) trait Driver {
     /// Starts accepting connections on the listener at index `place`.
     fn listen(&mut self, open: &mut SocketTable, place: usize);
 
@@ -66,7 +66,7 @@ pub trait Driver {
 }
 
 /// The buffers that hold received bytes until the service has processed them.
-pub enum Buffers {
+pub(crate) enum Buffers {
     /// Provided buffers, from which io_uring picks one per receive.
     Provided(ReceiveBuffers),
     /// A single buffer that every receive reuses.
@@ -75,14 +75,14 @@ pub enum Buffers {
 
 impl Buffers {
     /// Returns the first `len` bytes of the buffer named by a completion.
-    pub fn get(&self, buffer: u16, len: usize) -> &[u8] {
+    pub(crate) fn get(&self, buffer: u16, len: usize) -> &[u8] {
         match self {
             Buffers::Provided(buffers) => buffers.get(buffer, len),
             Buffers::Single(buffer) => &buffer[..len],
         }
     }
 
-    pub fn give_back(&mut self, buffer: u16) {
+    pub(crate) fn give_back(&mut self, buffer: u16) {
         match self {
             Buffers::Provided(buffers) => buffers.give_back(buffer),
             Buffers::Single(_) => {}
@@ -90,7 +90,7 @@ impl Buffers {
     }
 
     /// Makes all returned buffers available for receiving again.
-    pub fn publish(&mut self) {
+    pub(crate) fn publish(&mut self) {
         match self {
             Buffers::Provided(buffers) => buffers.publish(),
             Buffers::Single(_) => {}
@@ -99,7 +99,7 @@ impl Buffers {
 }
 
 /// A completion that refers to received bytes by buffer ID. The buffer is returned after the event is delivered.
-pub enum Completed {
+pub(crate) enum Completed {
     Nothing,
     /// A completion for a socket that has been closed.
     Unclaimed {

@@ -63,7 +63,7 @@ enum Due {
     Event(Event<'static>),
 }
 
-pub struct Epoll {
+pub(super) struct Epoll {
     epoll: OwnedFd,
     events: Vec<libc::epoll_event>,
     /// The number of `events` already handled.
@@ -90,7 +90,7 @@ pub struct Epoll {
 }
 
 impl Epoll {
-    pub fn new(event_fd: RawFd) -> io::Result<Epoll> {
+    pub(super) fn new(event_fd: RawFd) -> io::Result<Epoll> {
         // SAFETY: a plain system call; the descriptor is checked and then owned.
         let epoll = unsafe {
             match libc::epoll_create1(libc::EPOLL_CLOEXEC) {

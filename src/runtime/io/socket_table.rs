@@ -12,24 +12,24 @@ use crate::runtime::socket::Socket;
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
 /// Builds the user data that the kernel returns with an event: a kind in the top byte, and a socket ID below it.
-pub fn tag(what: u8, id: SocketId) -> u64 {
+pub(super) fn tag(what: u8, id: SocketId) -> u64 {
     u64::from(what) << 56 | u64::from(id.generation & GENERATION_MASK) << 32 | u64::from(id.index)
 }
 
 /// Splits a [`tag`] into its kind and socket ID.
-pub fn untag(tag: u64) -> (u8, SocketId) {
+pub(super) fn untag(tag: u64) -> (u8, SocketId) {
     ((tag >> 56) as u8, SocketId { index: tag as u32, generation: (tag >> 32) as u32 & GENERATION_MASK })
 }
 
 /// A listening descriptor.
-pub struct Listener {
+pub(super) struct Listener {
     pub token: u32,
     /// `None` once closed. The entry is kept until the kernel has released the accept.
     pub fd: Option<OwnedFd>,
 }
 
 #[derive(Default)]
-pub struct SocketTable {
+pub(super) struct SocketTable {
     sockets: Slab<Socket>,
     next_generation: u32,
     pub listeners: Slab<Listener>,
@@ -38,12 +38,12 @@ pub struct SocketTable {
 }
 
 impl SocketTable {
-    pub fn add(&mut self, fd: OwnedFd) -> SocketId {
+    pub(super) fn add(&mut self, fd: OwnedFd) -> SocketId {
         self.insert(fd.into_raw_fd())
     }
 
     /// Adds a socket that gets its descriptor later.
-    pub fn add_unconnected(&mut self) -> SocketId {
+    pub(super) fn add_unconnected(&mut self) -> SocketId {
         self.insert(-1)
     }
 
@@ -55,27 +55,27 @@ impl SocketTable {
     }
 
     /// Adds a placeholder without a connection.
-    pub fn reserve(&mut self) -> SocketId {
+    pub(super) fn reserve(&mut self) -> SocketId {
         let index = self.sockets.insert(Socket::closed()) as u32;
         SocketId { index, generation: 0 }
     }
 
-    pub fn socket(&mut self, id: SocketId) -> Option<&mut Socket> {
+    pub(super) fn socket(&mut self, id: SocketId) -> Option<&mut Socket> {
         self.sockets.get_mut(id.index as usize).filter(|socket| socket.generation == id.generation)
     }
 
     /// Returns whether the socket exists and is not closing.
-    pub fn is_open(&mut self, id: SocketId) -> bool {
+    pub(super) fn is_open(&mut self, id: SocketId) -> bool {
         self.socket(id).is_some_and(|socket| !socket.closing)
     }
 
     /// Removes a socket. The caller becomes the owner of its descriptor.
-    pub fn remove(&mut self, id: SocketId) -> Socket {
+    pub(super) fn remove(&mut self, id: SocketId) -> Socket {
         self.sockets.remove(id.index as usize)
     }
 
     /// Shuts down all connections.
-    pub fn hang_up(&mut self) {
+    pub(super) fn hang_up(&mut self) {
         for (_, socket) in &mut self.sockets {
             socket.close_transport();
             descriptor::hang_up(socket.fd);
@@ -83,7 +83,7 @@ impl SocketTable {
     }
 
     /// Returns whether a send is in flight or the kernel still holds a listener.
-    pub fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         !self.listeners.is_empty() || self.sockets.iter().any(|(_, socket)| socket.sending.is_some())
     }
 }

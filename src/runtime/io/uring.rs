@@ -53,7 +53,7 @@ fn is_end_of_quiet_send(open: &mut SocketTable, completion: &cqueue::Entry) -> b
             .is_ok_and(|bytes| open.socket(id).is_some_and(|socket| socket.ends_quietly(bytes)))
 }
 
-pub struct Uring {
+pub(super) struct Uring {
     ring: Ring,
     /// The receive buffers to register with a full-size ring. Set while the ring is small and has never had a socket.
     to_enlarge: Option<BufferTable>,
@@ -83,7 +83,7 @@ pub struct Uring {
 }
 
 impl Uring {
-    pub fn new(size: Size, event_fd: RawFd) -> io::Result<(Uring, ReceiveBuffers)> {
+    pub(super) fn new(size: Size, event_fd: RawFd) -> io::Result<(Uring, ReceiveBuffers)> {
         let ring = Ring::new(size)?;
         let buffers = ReceiveBuffers::new()?;
         // SAFETY: the buffers are new, and are unmapped only if the ring never receives.
@@ -111,13 +111,13 @@ impl Uring {
         Ok((uring, buffers))
     }
 
-    pub fn fd(&self) -> RawFd {
+    pub(super) fn fd(&self) -> RawFd {
         self.ring.fd()
     }
 
     /// Replaces a small ring with a full-size ring, and returns whether it did. Call this before adding a socket. If
     /// the kernel refuses the new ring, the small ring serves the sockets, at the cost of more system calls under load.
-    pub fn enlarge_ring(&mut self) -> bool {
+    pub(super) fn enlarge_ring(&mut self) -> bool {
         let Some(table) = self.to_enlarge.take() else { return false };
         // SAFETY: the small ring has had no socket, and gets none if this succeeds.
         match Ring::new(Size::Full).and_then(|ring| unsafe { ring.register(table) }.map(|()| ring)) {

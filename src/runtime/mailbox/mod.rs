@@ -151,7 +151,7 @@ impl<M> Link<M> {
 pub struct Links<M>(Vec<Link<M>>);
 
 /// One executor's end of the mesh.
-pub struct Mailboxes<M> {
+pub(super) struct Mailboxes<M> {
     id: ExecutorId,
     /// The links, indexed by [`position`].
     links: Vec<Link<M>>,
@@ -204,24 +204,24 @@ impl<M> Members<M> {
 
 /// Returns the mailboxes of the control executor and of `shards` shards.
 #[cfg(test)]
-pub fn mesh<M>(shards: usize) -> io::Result<Vec<Mailboxes<M>>> {
+pub(super) fn mesh<M>(shards: usize) -> io::Result<Vec<Mailboxes<M>>> {
     Ok(Members::default().extend(shards)?.ends)
 }
 
 impl<M> Mailboxes<M> {
-    pub fn id(&self) -> ExecutorId {
+    pub(super) fn id(&self) -> ExecutorId {
         self.id
     }
 
-    pub fn shards(&self) -> usize {
+    pub(super) fn shards(&self) -> usize {
         self.links.len() - 1
     }
 
-    pub fn members(&self) -> Members<M> {
+    pub(super) fn members(&self) -> Members<M> {
         Members(self.links.iter().map(|link| link.sleeper.clone()).collect())
     }
 
-    pub fn add_links(&mut self, links: Links<M>) {
+    pub(super) fn add_links(&mut self, links: Links<M>) {
         self.links.extend(links.0);
         // The new shards may have sent messages already.
         self.adopt_now();
@@ -238,7 +238,7 @@ impl<M> Mailboxes<M> {
 
     /// Publishes the ring in which this executor will sleep. A wake-up in flight to an earlier ring belongs to a
     /// finished sleep, so it may safely fail or get lost.
-    pub fn publish_ring(&self, ring_fd: RawFd) {
+    pub(super) fn publish_ring(&self, ring_fd: RawFd) {
         self.own().ring_fd.store(ring_fd, Ordering::Release);
         // A sender that sees the next park flag also sees this ring.
         fence(Ordering::Release);
@@ -246,36 +246,36 @@ impl<M> Mailboxes<M> {
 
     /// Returns the eventfd that becomes readable when another thread [signals](super::signal) this executor. It lives
     /// as long as any link to this executor.
-    pub fn event_fd(&self) -> RawFd {
+    pub(super) fn event_fd(&self) -> RawFd {
         self.own().signal.fd()
     }
 
     /// Queues a message. It is sent at the end of the tick.
-    pub fn post(&mut self, to: ExecutorId, message: M) {
+    pub(super) fn post(&mut self, to: ExecutorId, message: M) {
         debug_assert_ne!(to, self.id, "a message to oneself is a function call");
         self.links[position(to)].outbox.push_back(message);
     }
 
     /// Returns the number of messages for `to` that were posted in this tick or did not fit into its mailbox.
-    pub fn outbox_len(&self, to: ExecutorId) -> usize {
+    pub(super) fn outbox_len(&self, to: ExecutorId) -> usize {
         self.link(to).outbox.len()
     }
 
     /// Returns the number of messages that `to` has not taken yet. Messages in a replaced queue are not counted, but
     /// the result is nonzero while there are any.
-    pub fn untaken(&self, to: ExecutorId) -> usize {
+    pub(super) fn untaken(&self, to: ExecutorId) -> usize {
         let link = self.link(to);
         link.outbox.len() + link.to.as_ref().map_or(0, |producer| link.capacity() - producer.slots())
     }
 
     /// Returns whether any message is waiting in an outbox.
-    pub fn has_unsent(&self) -> bool {
+    pub(super) fn has_unsent(&self) -> bool {
         self.links.iter().any(|link| !link.outbox.is_empty())
     }
 
     /// Moves as many messages as fit from the outboxes into the mailboxes. Calls `wake` for each sleeping receiver that
     /// got a message, with its eventfd and its ring, if it has one.
-    pub fn flush(&mut self, mut wake: impl FnMut(RawFd, Option<RawFd>)) {
+    pub(super) fn flush(&mut self, mut wake: impl FnMut(RawFd, Option<RawFd>)) {
         for link in self.links.iter_mut().filter(|link| !link.outbox.is_empty()) {
             link.is_used = true;
             let mut moved = link.fill_queue();
@@ -295,19 +295,19 @@ impl<M> Mailboxes<M> {
     }
 
     /// Frees the queues that were idle since the last call, so that neither a burst nor a broadcast holds memory.
-    pub fn free_idle_queues(&mut self) {
+    pub(super) fn free_idle_queues(&mut self) {
         self.links.iter_mut().for_each(Link::free_idle_queues);
     }
 
     /// Returns whether messages may be waiting in queues that [`Mailboxes::adopt_queues`] has not adopted yet.
     #[inline]
-    pub fn has_new_queues(&self) -> bool {
+    pub(super) fn has_new_queues(&self) -> bool {
         self.own().has_new_queues.load(Ordering::Relaxed)
     }
 
     /// Adopts the queues that senders have allocated. Call this before counting or taking messages.
     #[inline]
-    pub fn adopt_queues(&mut self) {
+    pub(super) fn adopt_queues(&mut self) {
         if self.has_new_queues() {
             self.adopt_now();
         }
@@ -325,19 +325,19 @@ impl<M> Mailboxes<M> {
     }
 
     /// Returns the number of messages waiting from `from`.
-    pub fn waiting_from(&self, from: ExecutorId) -> usize {
+    pub(super) fn waiting_from(&self, from: ExecutorId) -> usize {
         self.link(from).waiting()
     }
 
     /// Takes the next message from `from`.
-    pub fn take(&mut self, from: ExecutorId) -> Option<M> {
+    pub(super) fn take(&mut self, from: ExecutorId) -> Option<M> {
         let link = &mut self.links[position(from)];
         link.leftover_messages.pop_front().or_else(|| link.from.as_mut()?.pop().ok())
     }
 
     /// Leaves the mesh. Other executors notice and drop their messages for this one, since they would otherwise wait
     /// forever for mailbox space.
-    pub fn leave(&mut self) {
+    pub(super) fn leave(&mut self) {
         // Drop the queues explicitly, because tasks may keep this end of the mesh alive until the process exits.
         let unadopted = self.own().new_queues().take();
         drop(unadopted);
@@ -349,14 +349,14 @@ impl<M> Mailboxes<M> {
     }
 
     /// Returns whether any message is waiting for this executor.
-    pub fn waiting(&self) -> bool {
+    pub(super) fn waiting(&self) -> bool {
         // Whenever `leftover_messages` has a message, the current queue has one too.
         self.has_new_queues() || self.links.iter().filter_map(|link| link.from.as_ref()).any(|from| !from.is_empty())
     }
 
     /// Sets the park flag before a sleep. Returns false if a message has arrived, in which case the executor must not
     /// sleep.
-    pub fn park(&self) -> bool {
+    pub(super) fn park(&self) -> bool {
         self.own().parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.waiting() {
@@ -367,11 +367,11 @@ impl<M> Mailboxes<M> {
     }
 
     /// Returns whether an executor is asleep or about to sleep.
-    pub fn is_parked(&self, executor: ExecutorId) -> bool {
+    pub(super) fn is_parked(&self, executor: ExecutorId) -> bool {
         self.link(executor).sleeper.parked.load(Ordering::Relaxed)
     }
 
-    pub fn unpark(&self) {
+    pub(super) fn unpark(&self) {
         self.own().parked.store(false, Ordering::Relaxed);
     }
 }

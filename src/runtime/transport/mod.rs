@@ -51,7 +51,7 @@ pub trait Transport: Send {
 }
 
 /// A transport together with its buffers and state for one socket.
-pub struct Layer {
+pub(super) struct Layer {
     transport: Box<dyn Transport>,
     /// Whether the handshake has completed.
     pub is_open: bool,
@@ -72,7 +72,7 @@ pub struct Layer {
 }
 
 impl Layer {
-    pub fn new(transport: Box<dyn Transport>) -> Layer {
+    pub(super) fn new(transport: Box<dyn Transport>) -> Layer {
         Layer {
             transport,
             is_open: false,
@@ -87,7 +87,7 @@ impl Layer {
     }
 
     /// Decodes `wire` and appends the plaintext to `plain`. If `is_sending` is set, control messages are held back.
-    pub fn receive(&mut self, fd: RawFd, wire: &[u8], plain: &mut Vec<u8>, is_sending: bool) -> io::Result<()> {
+    pub(super) fn receive(&mut self, fd: RawFd, wire: &[u8], plain: &mut Vec<u8>, is_sending: bool) -> io::Result<()> {
         if self.has_failed || self.has_ended {
             return Ok(());
         }
@@ -119,16 +119,16 @@ impl Layer {
     }
 
     /// Returns whether control messages are waiting for a send to complete or for buffer space.
-    pub fn has_control_output(&self) -> bool {
+    pub(super) fn has_control_output(&self) -> bool {
         !self.control_output.is_empty()
     }
 
-    pub fn peer_certificate(&self) -> Option<&[u8]> {
+    pub(super) fn peer_certificate(&self) -> Option<&[u8]> {
         self.transport.peer_certificate().filter(|_| self.is_open)
     }
 
     /// Sends as many pending control bytes as fit. No send may be in flight.
-    pub fn flush_control_output(&mut self, fd: RawFd) {
+    pub(super) fn flush_control_output(&mut self, fd: RawFd) {
         if !self.control_output.is_empty() {
             let sent = descriptor::send_now(fd, &self.control_output);
             self.control_output.drain(..sent);
@@ -136,13 +136,13 @@ impl Layer {
     }
 
     /// Appends the pending control messages and then the encoding of `plain` to `wire`.
-    pub fn seal(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
+    pub(super) fn seal(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
         wire.append(&mut self.control_output);
         self.transport.send(plain, wire);
     }
 
     /// Sends the close notification. No send may be in flight.
-    pub fn end(&mut self, fd: RawFd) {
+    pub(super) fn end(&mut self, fd: RawFd) {
         if self.is_open && !self.has_failed {
             self.transport.end(&mut self.control_output);
             self.flush_control_output(fd);
@@ -151,7 +151,7 @@ impl Layer {
 
     /// Moves bytes from `plain` into the service's pending receive buffer and returns that buffer. Returns `None` if
     /// there is no such buffer or no data.
-    pub fn fill(&mut self, plain: &mut Vec<u8>) -> Option<Vec<u8>> {
+    pub(super) fn fill(&mut self, plain: &mut Vec<u8>) -> Option<Vec<u8>> {
         let (mut buffer, max) = self.into.take_if(|_| !plain.is_empty())?;
         let taken = plain.len().min(max).min(buffer.capacity() - buffer.len());
         buffer.extend_from_slice(&plain[..taken]);

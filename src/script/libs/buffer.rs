@@ -8,11 +8,11 @@ use std::{ptr, slice};
 use super::stack::{Anchor, Stack};
 
 /// An output buffer. Typical documents need no allocation.
-pub type Bytes<'call> = Buffer<'call, u8, 2048>;
+pub(super) type Bytes<'call> = Buffer<'call, u8, 2048>;
 /// The containers that enclose the value being converted. The Lua stack size bounds their number.
-pub type Nesting<'call, T> = Buffer<'call, T, 16>;
+pub(super) type Nesting<'call, T> = Buffer<'call, T, 16>;
 
-pub struct Buffer<'call, T, const INLINE: usize> {
+pub(super) struct Buffer<'call, T, const INLINE: usize> {
     inline: MaybeUninit<[T; INLINE]>,
     /// The Lua-owned memory block that `anchor` keeps alive, or null while the items are in `inline`.
     block: *mut T,
@@ -24,36 +24,36 @@ pub struct Buffer<'call, T, const INLINE: usize> {
 impl<'call, T: Copy, const INLINE: usize> Buffer<'call, T, INLINE> {
     /// Creates a buffer, which occupies one Lua stack slot for the rest of the call.
     #[inline]
-    pub fn new(stack: &mut Stack<'call>) -> Self {
+    pub(super) fn new(stack: &mut Stack<'call>) -> Self {
         const { assert!(align_of::<T>() <= 8) };
         let anchor = stack.push_anchor();
         Buffer { inline: MaybeUninit::uninit(), block: ptr::null_mut(), anchor, length: 0, capacity: INLINE }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.length
     }
 
-    pub fn items(&mut self) -> &mut [T] {
+    pub(super) fn items(&mut self) -> &mut [T] {
         // SAFETY: the first `length` items are initialised.
         unsafe { slice::from_raw_parts_mut(self.start(), self.length) }
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.length = 0;
     }
 
-    pub fn pop(&mut self) {
+    pub(super) fn pop(&mut self) {
         self.length = self.length.saturating_sub(1);
     }
 
     #[inline]
-    pub fn push(&mut self, stack: &Stack<'call>, item: T) {
+    pub(super) fn push(&mut self, stack: &Stack<'call>, item: T) {
         self.extend(stack, &[item]);
     }
 
     #[inline]
-    pub fn extend(&mut self, stack: &Stack<'call>, items: &[T]) {
+    pub(super) fn extend(&mut self, stack: &Stack<'call>, items: &[T]) {
         if items.len() > self.capacity - self.length {
             self.grow(stack, items.len());
         }

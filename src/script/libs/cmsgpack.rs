@@ -31,7 +31,7 @@ const NEGATIVE_FIX_INT: u8 = 0xe0;
 ///
 /// # Safety
 /// Must be called by Lua, or by a C function that a Lua error may unwind.
-pub unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
     // SAFETY: guaranteed by the caller.
     unsafe { Stack::enter(state, library) }
 }

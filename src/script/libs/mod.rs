@@ -8,13 +8,13 @@
 //!
 //! Knows nothing of commands, keys or the sandbox.
 
-pub mod bit;
+pub(super) mod bit;
 mod buffer;
-pub mod cjson;
-pub mod cmsgpack;
+pub(super) mod cjson;
+pub(super) mod cmsgpack;
 mod stack;
-pub mod structs;
+pub(super) mod structs;
 #[cfg(test)]
 mod tests;
 
-pub use stack::truncate;
+pub(super) use stack::truncate;

@@ -23,7 +23,7 @@ const MAX_MESSAGE_BYTES: usize = 128;
 const VALUES_PER_HOOK_CHECK: u32 = 4096;
 
 /// Integers that the functions of one library table share.
-pub type Settings = [i32; 10];
+pub(super) type Settings = [i32; 10];
 
 /// Wraps functions of type `fn(&mut Stack) -> c_int`, which return their number of results, as a list of named C
 /// functions.
@@ -42,7 +42,7 @@ macro_rules! functions {
 pub(super) use functions;
 
 #[derive(Clone, Copy)]
-pub enum Value<'a> {
+pub(super) enum Value<'a> {
     Nil,
     /// The light userdata `NULL`, known to scripts as `cjson.null`.
     Null,
@@ -54,9 +54,9 @@ pub enum Value<'a> {
 }
 
 /// A stack slot that keeps a block of memory from being garbage collected.
-pub struct Anchor<'call>(c_int, PhantomData<Cell<&'call ()>>);
+pub(super) struct Anchor<'call>(c_int, PhantomData<Cell<&'call ()>>);
 
-pub struct Stack<'call> {
+pub(super) struct Stack<'call> {
     state: *mut lua_State,
     top: c_int,
     room: c_int,
@@ -69,7 +69,7 @@ impl<'call> Stack<'call> {
     /// # Safety
     /// `state` is running a C function, and no Rust frame up to the enclosing protected call has a destructor to run.
     #[inline]
-    pub unsafe fn enter(state: *mut lua_State, function: impl FnOnce(&mut Stack) -> c_int) -> c_int {
+    pub(super) unsafe fn enter(state: *mut lua_State, function: impl FnOnce(&mut Stack) -> c_int) -> c_int {
         // SAFETY: guaranteed by the caller.
         let top = unsafe { lua_gettop(state) };
         let mut stack = Stack { state, top, room: top, pinned: top, values_converted: 0, call: PhantomData };
@@ -78,13 +78,13 @@ impl<'call> Stack<'call> {
         results
     }
 
-    pub fn top(&self) -> c_int {
+    pub(super) fn top(&self) -> c_int {
         self.top
     }
 
     /// Makes space for `slots` more values, unless that exceeds Lua's limit of 8000 for a C function.
     #[inline]
-    pub fn reserve(&mut self, slots: c_int) -> bool {
+    pub(super) fn reserve(&mut self, slots: c_int) -> bool {
         self.top + slots <= self.room || self.grow(slots + LUA_MINSTACK) || self.grow(slots)
     }
 
@@ -125,13 +125,13 @@ impl<'call> Stack<'call> {
         unsafe { lua_type(self.state, index) }
     }
 
-    pub fn type_name(&self, index: c_int) -> &'static str {
+    pub(super) fn type_name(&self, index: c_int) -> &'static str {
         // SAFETY: the names are static strings.
         unsafe { CStr::from_ptr(lua_typename(self.state, self.type_of(index))) }.to_str().unwrap_or("?")
     }
 
     #[inline(always)]
-    pub fn get(&self, index: c_int) -> Value<'_> {
+    pub(super) fn get(&self, index: c_int) -> Value<'_> {
         // SAFETY: an index that has a type is valid. A string stays in its slot while `self` is borrowed.
         unsafe {
             match self.type_of(index) {
@@ -151,7 +151,7 @@ impl<'call> Stack<'call> {
     }
 
     /// Returns the value at `index` if it is a number or a string that Lua converts to one.
-    pub fn to_number(&self, index: c_int) -> Option<f64> {
+    pub(super) fn to_number(&self, index: c_int) -> Option<f64> {
         match self.get(index) {
             Value::Number(number) => Some(number),
             // SAFETY: the index is valid, and neither call changes the slot.
@@ -162,25 +162,25 @@ impl<'call> Stack<'call> {
         }
     }
 
-    pub fn number_argument(&self, index: c_int) -> f64 {
+    pub(super) fn number_argument(&self, index: c_int) -> f64 {
         self.to_number(index).unwrap_or_else(|| self.wrong_type(index, "number"))
     }
 
-    pub fn integer_argument(&self, index: c_int) -> i64 {
+    pub(super) fn integer_argument(&self, index: c_int) -> i64 {
         truncate(self.number_argument(index))
     }
 
-    pub fn optional_integer_argument(&self, index: c_int) -> Option<i64> {
+    pub(super) fn optional_integer_argument(&self, index: c_int) -> Option<i64> {
         (!matches!(self.get(index), Value::Nil)).then(|| self.integer_argument(index))
     }
 
-    pub fn string_argument(&self, index: c_int) -> &'call [u8] {
+    pub(super) fn string_argument(&self, index: c_int) -> &'call [u8] {
         let terminated = self.terminated_string_argument(index);
         &terminated[..terminated.len() - 1]
     }
 
     /// Returns a string argument including the zero byte that follows every Lua string.
-    pub fn terminated_string_argument(&self, index: c_int) -> &'call [u8] {
+    pub(super) fn terminated_string_argument(&self, index: c_int) -> &'call [u8] {
         if !matches!(self.type_of(index), LUA_TSTRING | LUA_TNUMBER) {
             self.wrong_type(index, "string");
         }
@@ -191,42 +191,42 @@ impl<'call> Stack<'call> {
     }
 
     #[inline]
-    pub fn push_nil(&mut self) {
+    pub(super) fn push_nil(&mut self) {
         // SAFETY: `pushing` makes space.
         unsafe { lua_pushnil(self.pushing()) }
     }
 
-    pub fn push_null(&mut self) {
+    pub(super) fn push_null(&mut self) {
         // SAFETY: `pushing` makes space.
         unsafe { lua_pushlightuserdata(self.pushing(), ptr::null_mut()) }
     }
 
-    pub fn push_boolean(&mut self, value: bool) {
+    pub(super) fn push_boolean(&mut self, value: bool) {
         // SAFETY: `pushing` makes space.
         unsafe { lua_pushboolean(self.pushing(), value.into()) }
     }
 
     #[inline]
-    pub fn push_number(&mut self, value: f64) {
+    pub(super) fn push_number(&mut self, value: f64) {
         // SAFETY: `pushing` makes space.
         unsafe { lua_pushnumber(self.pushing(), value) }
     }
 
     #[inline]
-    pub fn push_string(&mut self, bytes: &[u8]) {
+    pub(super) fn push_string(&mut self, bytes: &[u8]) {
         // An empty slice may have a dangling pointer, which C does not allow.
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
         // SAFETY: `pushing` makes space, and Lua copies the bytes.
         unsafe { lua_pushlstring_(self.pushing(), start, bytes.len()) }
     }
 
-    pub fn push_table(&mut self, array_slots: u8, hash_slots: u8) {
+    pub(super) fn push_table(&mut self, array_slots: u8, hash_slots: u8) {
         // SAFETY: `pushing` makes space.
         unsafe { lua_createtable(self.pushing(), array_slots.into(), hash_slots.into()) }
     }
 
     /// Replaces the top `count` values by an array of them.
-    pub fn collect_array(&mut self, count: c_int, slots: u8) {
+    pub(super) fn collect_array(&mut self, count: c_int, slots: u8) {
         self.push_table(slots, 0);
         self.move_below(count);
         let state = self.popping(count);
@@ -237,7 +237,7 @@ impl<'call> Stack<'call> {
     }
 
     /// Replaces the top `order.len()` pairs of key and value by a table of them, inserted in that order.
-    pub fn collect_map(&mut self, order: &[u8], slots: u8) {
+    pub(super) fn collect_map(&mut self, order: &[u8], slots: u8) {
         let count = 2 * order.len() as c_int;
         let first = self.top - count + 1;
         assert!(count > 0 && first > self.pinned);
@@ -254,20 +254,20 @@ impl<'call> Stack<'call> {
     }
 
     #[inline]
-    pub fn push_copy(&mut self, index: c_int) {
+    pub(super) fn push_copy(&mut self, index: c_int) {
         assert!(index != 0 && (-self.top..=self.top).contains(&index));
         // SAFETY: the index is valid, and `pushing` makes space.
         unsafe { lua_pushvalue(self.pushing(), index) }
     }
 
     #[inline]
-    pub fn pop(&mut self, count: c_int) {
+    pub(super) fn pop(&mut self, count: c_int) {
         // SAFETY: `popping` checks the count.
         unsafe { lua_pop(self.popping(count), count) }
     }
 
     /// Moves the top value below the `count` values under it.
-    pub fn move_below(&mut self, count: c_int) {
+    pub(super) fn move_below(&mut self, count: c_int) {
         assert!((0..self.top - self.pinned).contains(&count));
         // SAFETY: the slots exist and are not pinned.
         unsafe { lua_insert(self.state, -1 - count) }
@@ -275,21 +275,21 @@ impl<'call> Stack<'call> {
 
     /// Pushes an element of the table on top. Like all table access here, this ignores metatables.
     #[inline]
-    pub fn push_element(&mut self, position: i32) {
+    pub(super) fn push_element(&mut self, position: i32) {
         assert!(self.type_of(-1) == LUA_TTABLE);
         // SAFETY: it is a table, and `pushing` makes space.
         unsafe { lua_rawgeti_(self.pushing(), -1, position) }
     }
 
     /// Pops a value into `table`.
-    pub fn set_element(&mut self, table: c_int, position: i32) {
+    pub(super) fn set_element(&mut self, table: c_int, position: i32) {
         assert!(self.type_of(table) == LUA_TTABLE);
         // SAFETY: it is a table, and `popping` checks that there is a value.
         unsafe { lua_rawseti_(self.popping(1), table, position) }
     }
 
     /// Pops a value and its key into `table`.
-    pub fn set_entry(&mut self, table: c_int) {
+    pub(super) fn set_entry(&mut self, table: c_int) {
         assert!(self.type_of(table) == LUA_TTABLE);
         // SAFETY: it is a table, and `popping` checks that there are two values.
         unsafe { lua_rawset(self.popping(2), table) }
@@ -300,7 +300,7 @@ impl<'call> Stack<'call> {
     /// A loop over this must call [`Stack::count_value`]: the keys of a table that once failed to grow can repeat
     /// forever.
     #[inline]
-    pub fn next_entry(&mut self) -> bool {
+    pub(super) fn next_entry(&mut self) -> bool {
         assert!(self.type_of(-2) == LUA_TTABLE && self.top > self.pinned);
         // SAFETY: it is a table, the key is not pinned, and `pushing` makes space.
         let found = unsafe { lua_next(self.pushing(), -2) } != 0;
@@ -311,7 +311,7 @@ impl<'call> Stack<'call> {
     }
 
     /// Returns the key count and the highest key of the table on top, if all keys are positive 32-bit integers.
-    pub fn array_shape(&mut self) -> Option<(i32, i32)> {
+    pub(super) fn array_shape(&mut self) -> Option<(i32, i32)> {
         let (mut count, mut highest) = (0i32, 0);
         self.push_nil();
         while self.next_entry() {
@@ -330,14 +330,14 @@ impl<'call> Stack<'call> {
     }
 
     /// Returns the length of the table on top, as the `#` operator would.
-    pub fn table_length(&self) -> i32 {
+    pub(super) fn table_length(&self) -> i32 {
         assert!(self.type_of(-1) == LUA_TTABLE);
         // SAFETY: it is a table.
         i32::try_from(unsafe { lua_objlen(self.state, -1) }).unwrap_or(i32::MAX)
     }
 
     /// Gives the new table on top a metatable of its own, in which the field `flag` is true.
-    pub fn set_metatable_flag(&mut self, flag: &CStr) {
+    pub(super) fn set_metatable_flag(&mut self, flag: &CStr) {
         assert!(self.type_of(-1) == LUA_TTABLE);
         self.push_table(0, 1);
         self.push_string(flag.to_bytes());
@@ -349,7 +349,7 @@ impl<'call> Stack<'call> {
 
     /// Returns whether the value on top has a metatable in which the field `flag` is neither nil nor false.
     #[inline]
-    pub fn has_metatable_flag(&mut self, flag: &CStr) -> bool {
+    pub(super) fn has_metatable_flag(&mut self, flag: &CStr) -> bool {
         if !self.reserve(2) {
             self.fail("stack overflow");
         }
@@ -367,14 +367,14 @@ impl<'call> Stack<'call> {
 
     /// Pushes nil, and pins it with everything below.
     #[inline]
-    pub fn push_anchor(&mut self) -> Anchor<'call> {
+    pub(super) fn push_anchor(&mut self) -> Anchor<'call> {
         self.push_nil();
         self.pinned = self.top;
         Anchor(self.top, PhantomData)
     }
 
     /// Gives `anchor` a new block, aligned to 8 bytes. `initialize` may still read the previous one.
-    pub fn allocate(&self, anchor: &mut Anchor<'call>, bytes: usize, initialize: impl FnOnce(*mut u8)) {
+    pub(super) fn allocate(&self, anchor: &mut Anchor<'call>, bytes: usize, initialize: impl FnOnce(*mut u8)) {
         // SAFETY: there is space for the userdata, which moves to a slot that only `anchor` uses.
         unsafe {
             if lua_checkstack(self.state, 1) == 0 {
@@ -386,7 +386,12 @@ impl<'call> Stack<'call> {
     }
 
     /// Pushes a library's table.
-    pub fn push_library(&mut self, functions: &[(&str, lua_CFunction)], strings: &[(&str, &str)], settings: Settings) {
+    pub(super) fn push_library(
+        &mut self,
+        functions: &[(&str, lua_CFunction)],
+        strings: &[(&str, &str)],
+        settings: Settings,
+    ) {
         self.push_table(0, 0);
         // SAFETY: `pushing` makes space, and the block has the size and alignment of `Settings`.
         unsafe { lua_newuserdata(self.pushing(), size_of::<Settings>()).cast::<Settings>().write(settings) };
@@ -406,7 +411,7 @@ impl<'call> Stack<'call> {
     }
 
     /// Returns the settings of the running function's library.
-    pub fn settings(&self) -> &'call Cell<Settings> {
+    pub(super) fn settings(&self) -> &'call Cell<Settings> {
         // SAFETY: `push_library` created the upvalue, Lua code cannot replace an upvalue of a C function, and the
         // running closure keeps it alive.
         unsafe { lua_touserdata(self.state, lua_upvalueindex(1)).cast::<Cell<Settings>>().as_ref() }
@@ -416,7 +421,7 @@ impl<'call> Stack<'call> {
     /// Counts a converted value. The hook that suspends or kills a script runs only between Lua instructions, so a long
     /// conversion periodically executes a dummy loop.
     #[inline]
-    pub fn count_value(&mut self) {
+    pub(super) fn count_value(&mut self) {
         self.values_converted += 1;
         if self.values_converted >= VALUES_PER_HOOK_CHECK && self.reserve(2) {
             self.values_converted = 0;
@@ -436,7 +441,7 @@ impl<'call> Stack<'call> {
     }
 
     #[cold]
-    pub fn fail(&self, message: impl Display + Copy) -> ! {
+    pub(super) fn fail(&self, message: impl Display + Copy) -> ! {
         let message = Message::new(message);
         // SAFETY: the message is terminated, and nothing reads the stack after the error.
         unsafe { luaL_error(self.cleared(), c"%s".as_ptr(), message.bytes.as_ptr()) };
@@ -444,7 +449,7 @@ impl<'call> Stack<'call> {
     }
 
     #[cold]
-    pub fn bad_argument(&self, index: c_int, message: impl Display + Copy) -> ! {
+    pub(super) fn bad_argument(&self, index: c_int, message: impl Display + Copy) -> ! {
         let message = Message::new(message);
         // SAFETY: the message is terminated, and nothing reads the stack after the error.
         unsafe { luaL_argerror(self.cleared(), index, message.bytes.as_ptr().cast()) };
@@ -467,7 +472,7 @@ impl<'call> Stack<'call> {
 }
 
 /// Converts like a C cast on x86-64, which scripts can observe: out-of-range values become `i64::MIN`.
-pub fn truncate(number: f64) -> i64 {
+pub(crate) fn truncate(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
 
@@ -496,7 +501,7 @@ impl Write for Message {
 }
 
 /// Bytes that an error message quotes verbatim.
-pub struct Quoted<'a>(pub &'a [u8]);
+pub(super) struct Quoted<'a>(pub &'a [u8]);
 
 impl Display for Quoted<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {

@@ -9,7 +9,7 @@ use crate::types::numbers::{as_integer, parse_i64};
 /// Lua's default for both parameters of the collector.
 const COLLECTOR_PERCENT: f64 = 200.0;
 
-pub unsafe fn install(l: State) {
+pub(super) unsafe fn install(l: State) {
     // SAFETY: `set_functions` has made `next` a closure, so `lua_getupvalue` pushes Lua's original.
     unsafe {
         lua_pushvalue(l, LUA_GLOBALSINDEX);

@@ -4,7 +4,7 @@
 use crate::script::context::{STEP, charge, current};
 use crate::script::lua::*;
 
-pub const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[(c"resume", resume), (c"wrap", wrap), (c"running", running)];
+pub(super) const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[(c"resume", resume), (c"wrap", wrap), (c"running", running)];
 
 /// The budget charged per resume. Each coroutine counts its own instructions, so many short ones would never reach the
 /// hook.

@@ -12,7 +12,7 @@ use super::lua::*;
 use crate::base::sys;
 
 /// Replaces the functions in the globals, before these become read-only.
-pub unsafe fn install(l: State) {
+pub(super) unsafe fn install(l: State) {
     // SAFETY: all five libraries are tables in the globals by the time that they are fetched.
     unsafe {
         base::install(l);

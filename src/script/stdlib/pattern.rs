@@ -19,7 +19,7 @@ enum Capture {
     Position(usize),
 }
 
-pub struct Matcher<'a> {
+pub(super) struct Matcher<'a> {
     l: State,
     text: &'a [u8],
     pattern: &'a [u8],
@@ -28,7 +28,7 @@ pub struct Matcher<'a> {
 }
 
 impl<'a> Matcher<'a> {
-    pub unsafe fn new(l: State, text: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
+    pub(super) unsafe fn new(l: State, text: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
         // SAFETY: the caller keeps both strings on the stack or in upvalues while `charge` suspends.
         unsafe {
             if !may_recurse() {
@@ -40,12 +40,12 @@ impl<'a> Matcher<'a> {
     }
 
     /// Removes a leading `^` from the pattern, and returns whether there was one.
-    pub fn take_anchor(&mut self) -> bool {
+    pub(super) fn take_anchor(&mut self) -> bool {
         self.pattern.strip_prefix(b"^").map(|rest| self.pattern = rest).is_some()
     }
 
     /// Returns the first match that begins in `starts`.
-    pub unsafe fn search(&mut self, mut starts: Range<usize>) -> Option<Range<usize>> {
+    pub(super) unsafe fn search(&mut self, mut starts: Range<usize>) -> Option<Range<usize>> {
         starts.find_map(|start| {
             self.count = 0;
             // SAFETY: `new` checked that the native stack has room for a match.
@@ -53,12 +53,12 @@ impl<'a> Matcher<'a> {
         })
     }
 
-    pub fn capture_count(&self) -> usize {
+    pub(super) fn capture_count(&self) -> usize {
         self.count
     }
 
     /// Pushes a capture. If the pattern has none, index 0 is the whole match.
-    pub unsafe fn push_capture(&self, index: usize, whole: &Range<usize>) {
+    pub(super) unsafe fn push_capture(&self, index: usize, whole: &Range<usize>) {
         // SAFETY: each arm pushes one value or raises, and a matcher has no destructor.
         unsafe {
             match self.captures[..self.count].get(index) {
@@ -72,7 +72,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Pushes all captures, or the whole match if there are none. Returns the number of values.
-    pub unsafe fn push_captures(&self, whole: &Range<usize>) -> c_int {
+    pub(super) unsafe fn push_captures(&self, whole: &Range<usize>) -> c_int {
         let count = self.count.max(1);
         // SAFETY: `luaL_checkstack_` reserves a slot for each capture, and two for `charge`.
         unsafe {

@@ -9,7 +9,7 @@ use crate::commands::c_string;
 use crate::script::context::{STEP, charge};
 use crate::script::lua::*;
 
-pub const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
+pub(super) const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
     (c"find", find),
     (c"match", first_match),
     (c"gmatch", gmatch),

@@ -6,7 +6,7 @@ use crate::script::context::{STEP, charge};
 use crate::script::lua::*;
 use crate::script::sandbox::{check_writable, resolve_proxy};
 
-pub const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
+pub(super) const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
     (c"insert", insert),
     (c"remove", remove),
     (c"concat", concat),

@@ -4,11 +4,11 @@ use crate::sentinel::address::Address;
 use crate::sentinel::history::History;
 
 /// Identifies a simulated connection.
-pub type ConnectionId = u64;
+pub(super) type ConnectionId = u64;
 
 /// The commands that a node supports for a planned failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Support {
+pub(super) enum Support {
     Failover,
     /// FAILOVER is denied.
     Pause,
@@ -19,12 +19,12 @@ pub enum Support {
 }
 
 impl Support {
-    pub const ALL: [Support; 4] = [Support::Failover, Support::Pause, Support::Nothing, Support::Ancient];
+    pub(super) const ALL: [Support; 4] = [Support::Failover, Support::Pause, Support::Nothing, Support::Ancient];
 }
 
 /// The link of a replica to its primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Upstream {
+pub(super) enum Upstream {
     Down,
     /// It keeps its data instead of copying a primary that has restarted empty.
     Refused,
@@ -46,13 +46,13 @@ pub enum Upstream {
 
 /// The node's own FAILOVER command.
 #[derive(Clone, Debug)]
-pub struct HandOver {
+pub(super) struct HandOver {
     pub to: Address,
     pub deadline_ms: u64,
 }
 
 #[derive(Debug)]
-pub struct Node {
+pub(super) struct Node {
     pub address: Address,
     pub is_running: bool,
     pub support: Support,
@@ -84,7 +84,7 @@ pub struct Node {
 
 /// The effects of a command.
 #[derive(Default)]
-pub struct Outcome {
+pub(super) struct Outcome {
     pub reply: String,
     /// A message for all subscribers.
     pub message: Option<String>,
@@ -96,7 +96,7 @@ const OK: &str = "+OK\r\n";
 const DENIED: &str = "-NOPERM\r\n";
 
 impl Node {
-    pub fn new(number: usize, address: Address, primary: Option<Address>) -> Node {
+    pub(super) fn new(number: usize, address: Address, primary: Option<Address>) -> Node {
         Node {
             address,
             is_running: true,
@@ -122,7 +122,7 @@ impl Node {
         }
     }
 
-    pub fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         self.is_running = false;
         self.subscribers.clear();
         self.queued.clear();
@@ -131,7 +131,7 @@ impl Node {
         self.upstream = Upstream::Down;
     }
 
-    pub fn start(&mut self) {
+    pub(super) fn start(&mut self) {
         if !self.is_running {
             self.is_running = true;
             self.starts += 1;
@@ -143,17 +143,17 @@ impl Node {
         }
     }
 
-    pub fn lose_data(&mut self) {
+    pub(super) fn lose_data(&mut self) {
         self.data.clear();
         self.branch();
         self.parent = None;
     }
 
-    pub fn history(&self) -> History {
+    pub(super) fn history(&self) -> History {
         History { id: self.id.clone(), offset: self.data.len() as u64, parent: self.parent.clone() }
     }
 
-    pub fn adopt(&mut self, history: &History) {
+    pub(super) fn adopt(&mut self, history: &History) {
         if self.id != history.id {
             (self.id, self.parent) = (history.id.clone(), history.parent.clone());
         }
@@ -167,19 +167,19 @@ impl Node {
         self.parent = Some((before, self.data.len() as u64));
     }
 
-    pub fn is_linked(&self) -> bool {
+    pub(super) fn is_linked(&self) -> bool {
         matches!(self.upstream, Upstream::Up { .. })
     }
 
-    pub fn is_loading(&self) -> bool {
+    pub(super) fn is_loading(&self) -> bool {
         matches!(self.upstream, Upstream::Loading { .. })
     }
 
-    pub fn holds_writes(&self, now_ms: u64) -> bool {
+    pub(super) fn holds_writes(&self, now_ms: u64) -> bool {
         self.hand_over.is_some() || now_ms < self.paused_until_ms
     }
 
-    pub fn follow(&mut self, primary: Option<Address>) {
+    pub(super) fn follow(&mut self, primary: Option<Address>) {
         if self.primary != primary {
             self.upstream = Upstream::Down;
             if primary.is_none() {
@@ -191,12 +191,12 @@ impl Node {
     }
 
     /// Aborts the node's FAILOVER and makes it a primary again.
-    pub fn abort_hand_over(&mut self) {
+    pub(super) fn abort_hand_over(&mut self) {
         self.hand_over = None;
         self.follow(None);
     }
 
-    pub fn execute(&mut self, from: ConnectionId, words: &[&str], replicas: &[Address], now_ms: u64) -> Outcome {
+    pub(super) fn execute(&mut self, from: ConnectionId, words: &[&str], replicas: &[Address], now_ms: u64) -> Outcome {
         let mut outcome = Outcome::default();
         let block = self.queued.iter().position(|(of, _)| *of == from);
         outcome.reply = match (words, block) {

@@ -7,7 +7,7 @@ use crate::sentinel::address::Address;
 const LOAD_MS: u64 = 1500;
 
 /// The nodes at one moment, and the network between them.
-pub struct Replication<'a> {
+pub(super) struct Replication<'a> {
     pub nodes: &'a mut [Node],
     /// Whether each node is partitioned.
     pub is_cut: Vec<bool>,
@@ -17,7 +17,7 @@ pub struct Replication<'a> {
 }
 
 impl Replication<'_> {
-    pub fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         for number in 0..self.nodes.len() {
             if self.nodes[number].is_running {
                 self.hand_over(number);

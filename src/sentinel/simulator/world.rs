@@ -19,12 +19,12 @@ const STEP_MS: u64 = 40;
 const SHOWN_EVENTS: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Host {
+pub(super) enum Host {
     Node(usize),
     Sentinel(usize),
 }
 
-pub struct Watcher {
+pub(super) struct Watcher {
     machine: Sentinel,
     is_running: bool,
     /// The directives on its simulated disk.
@@ -67,7 +67,7 @@ enum WorldEvent {
     Step,
 }
 
-pub struct World {
+pub(super) struct World {
     pub nodes: Vec<Node>,
     pub sentinels: Vec<Watcher>,
     now_ms: u64,
@@ -134,7 +134,7 @@ impl Watcher {
 }
 
 impl World {
-    pub fn new(rng: &mut Rng) -> World {
+    pub(super) fn new(rng: &mut Rng) -> World {
         let sentinels = [3, 3, 3, 4, 5, 5, 7, 9][rng.below(8)];
         let nodes = 2 + rng.below(3);
         let primary = address_of(Host::Node(0));
@@ -198,7 +198,7 @@ impl World {
         }
     }
 
-    pub fn now_ms(&self) -> u64 {
+    pub(super) fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
@@ -211,11 +211,11 @@ impl World {
 
     // Faults
 
-    pub fn primary(&self) -> Option<usize> {
+    pub(super) fn primary(&self) -> Option<usize> {
         self.nodes.iter().position(|node| node.is_running && node.primary.is_none())
     }
 
-    pub fn end_node(&mut self, number: usize) {
+    pub(super) fn end_node(&mut self, number: usize) {
         self.nodes[number].end();
         self.disconnect_clients(number);
         let gone: Vec<ConnectionId> =
@@ -223,24 +223,24 @@ impl World {
         gone.into_iter().for_each(|connection| self.fail(connection, false));
     }
 
-    pub fn start_node(&mut self, number: usize) {
+    pub(super) fn start_node(&mut self, number: usize) {
         self.nodes[number].start();
     }
 
-    pub fn restart_empty(&mut self, number: usize) {
+    pub(super) fn restart_empty(&mut self, number: usize) {
         self.end_node(number);
         self.nodes[number].lose_data();
         self.start_node(number);
     }
 
     /// Stalls a replica's replication stream for `ms`, while the link stays up.
-    pub fn lag(&mut self, number: usize, ms: u64) {
+    pub(super) fn lag(&mut self, number: usize, ms: u64) {
         self.nodes[number].lags_until_ms = self.now_ms + ms;
     }
 
     /// Whether the node can restart without data loss: it is a replica, also in its saved configuration, and a running
     /// primary has its data.
-    pub fn is_spare(&self, number: usize) -> bool {
+    pub(super) fn is_spare(&self, number: usize) -> bool {
         let node = &self.nodes[number];
         let is_source =
             |other: &Node| other.is_running && other.primary.is_none() && node.primary.as_ref() == Some(&other.address);
@@ -256,7 +256,7 @@ impl World {
         }
     }
 
-    pub fn restart_sentinel(&mut self, number: usize) {
+    pub(super) fn restart_sentinel(&mut self, number: usize) {
         let of = |connection: &Connection| connection.sentinel == number || connection.to == Host::Sentinel(number);
         let gone: Vec<ConnectionId> =
             self.connections.iter().filter(|(_, connection)| of(connection)).map(|(id, _)| *id).collect();
@@ -273,22 +273,22 @@ impl World {
     }
 
     /// Partitions a host until `join_all`. Data sent on a connection that has ended by then is lost.
-    pub fn cut_off(&mut self, host: Host) {
+    pub(super) fn cut_off(&mut self, host: Host) {
         self.cut.insert(host);
     }
 
-    pub fn join_all(&mut self) {
+    pub(super) fn join_all(&mut self) {
         self.cut.clear();
         for (connection, to_peer, bytes) in std::mem::take(&mut self.held) {
             self.transmit(connection, to_peer, bytes);
         }
     }
 
-    pub fn fill_disk(&mut self, sentinel: usize) {
+    pub(super) fn fill_disk(&mut self, sentinel: usize) {
         self.sentinels[sentinel].is_disk_full = true;
     }
 
-    pub fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.join_all();
         self.sentinels.iter_mut().for_each(|watcher| watcher.is_disk_full = false);
         (0..self.nodes.len()).for_each(|number| self.start_node(number));
@@ -300,7 +300,7 @@ impl World {
         }
     }
 
-    pub fn ask_for_failover(&mut self, sentinel: usize, options: &[&str]) {
+    pub(super) fn ask_for_failover(&mut self, sentinel: usize, options: &[&str]) {
         if !self.sentinels[sentinel].is_running {
             return;
         }
@@ -311,7 +311,7 @@ impl World {
 
     // Time
 
-    pub fn run_until(&mut self, until_ms: u64) {
+    pub(super) fn run_until(&mut self, until_ms: u64) {
         while let Some(next) = self.schedule_queue.first_entry().filter(|next| next.key().0 <= until_ms) {
             self.now_ms = next.key().0;
             let world_event = next.remove();
@@ -320,7 +320,7 @@ impl World {
         self.now_ms = until_ms;
     }
 
-    pub fn run_for(&mut self, ms: u64) {
+    pub(super) fn run_for(&mut self, ms: u64) {
         self.run_until(self.now_ms + ms);
     }
 
@@ -583,7 +583,7 @@ impl World {
 
     /// Asserts that the primary has all of these writes.
     #[track_caller]
-    pub fn assert_has(&self, writes: &[u64], context: &str) {
+    pub(super) fn assert_has(&self, writes: &[u64], context: &str) {
         let data = self.primary().map_or(&[][..], |number| &self.nodes[number].data);
         // Each write is its own timestamp, so the data is sorted.
         let lost: Vec<&u64> = writes.iter().filter(|write| data.binary_search(write).is_err()).collect();
@@ -606,7 +606,7 @@ impl World {
 
     /// Returns whether all connected Sentinels know all nodes, and agree on a running primary that the running nodes
     /// follow.
-    pub fn has_converged(&self) -> bool {
+    pub(super) fn has_converged(&self) -> bool {
         let is_joined =
             |number: &usize| self.sentinels[*number].is_running && !self.cut.contains(&Host::Sentinel(*number));
         let joined = || (0..self.sentinels.len()).filter(is_joined);
@@ -622,12 +622,12 @@ impl World {
     }
 
     /// Returns the largest number of pending requests on any link.
-    pub fn max_pending(&self) -> usize {
+    pub(super) fn max_pending(&self) -> usize {
         let links = self.sentinels.iter().flat_map(|watcher| watcher.machine.links.values());
         links.map(|link| link.pending.len()).max().unwrap_or(0)
     }
 
-    pub fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let mut text = self.events[self.events.len().saturating_sub(SHOWN_EVENTS)..].join("\n");
         text += &format!("\nat {} ms, quorum {}, cut off: {:?}\n", self.now_ms, self.quorum, self.cut);
         for node in &self.nodes {

@@ -75,7 +75,7 @@ fn shard_with_fewest_clients(env: &Env) -> usize {
 
 impl Shard {
     /// Starts serving a connection that is already included in this shard's client count.
-    pub fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
+    pub(crate) fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
         let Arrival { fd, ends, listener } = arrival;
         self.metrics.stats.counters.connections_received += 1;
         let socket = listeners::attach(io, fd, listener, &self.env.config);

@@ -56,7 +56,7 @@ impl Shard {
     /// Closes clients that have been idle or unable to receive for longer than `timeout`, detects silent disconnects,
     /// and frees the buffers of idle clients. Each call visits only some clients, so thousands of them cost an idle
     /// shard almost nothing.
-    pub fn sweep_clients(&mut self, io: &mut ShardIo) {
+    pub(crate) fn sweep_clients(&mut self, io: &mut ShardIo) {
         let timeout_ms = u64::from(self.env.config.timeout) * 1000;
         let now_ms = self.env.now_ms;
         let (mut idle, mut silent, mut over_limit) = (Vec::new(), Vec::new(), Vec::new());

@@ -19,12 +19,12 @@ use crate::shard::listeners::LISTENER_IN_PROCESS;
 use crate::shard::{Arrival, Env, ShardIo};
 
 /// Token of the signal that the first shard watches.
-pub const SIGNAL_TOKEN: u32 = 1;
+pub(crate) const SIGNAL_TOKEN: u32 = 1;
 /// Maximum number of connections waiting for the first shard. Further ones are refused.
 const MAX_WAITING: usize = 32;
 
 /// Whether a client may use a node on which the default user, or the `user` that it will log in as, has no password.
-pub enum OpenNode {
+pub(crate) enum OpenNode {
     /// Allowed, subject to protected mode.
     Allowed,
     Refused {
@@ -33,7 +33,7 @@ pub enum OpenNode {
 }
 
 /// The endpoint through which threads of this process connect to the node.
-pub struct InProcess {
+pub(crate) struct InProcess {
     signal: Signal,
     state: Mutex<State>,
 }
@@ -44,12 +44,12 @@ struct State {
 }
 
 impl InProcess {
-    pub fn new(config: Arc<Config>) -> io::Result<InProcess> {
+    pub(crate) fn new(config: Arc<Config>) -> io::Result<InProcess> {
         Ok(InProcess { signal: Signal::new()?, state: Mutex::new(State { waiting: Vec::new(), config }) })
     }
 
     /// Opens a connection to the node. If the node refuses it, it is closed without a reply.
-    pub fn connect(&self, ends: Endpoints, open_node: OpenNode) -> io::Result<UnixStream> {
+    pub(crate) fn connect(&self, ends: Endpoints, open_node: OpenNode) -> io::Result<UnixStream> {
         let (own, other) = UnixStream::pair()?;
         let mut state = self.state();
         if state.waiting.len() >= MAX_WAITING {
@@ -62,7 +62,7 @@ impl InProcess {
     }
 
     /// Returns the current configuration.
-    pub fn config(&self) -> Arc<Config> {
+    pub(crate) fn config(&self) -> Arc<Config> {
         self.state().config.clone()
     }
 
@@ -71,7 +71,7 @@ impl InProcess {
     }
 
     /// Makes the shard of `io` accept these connections.
-    pub fn listen(&self, io: &mut ShardIo) {
+    pub(crate) fn listen(&self, io: &mut ShardIo) {
         io.watch(SIGNAL_TOKEN, self.signal.fd());
     }
 

@@ -19,22 +19,22 @@ use crate::runtime::SocketId;
 use crate::shard::ShardIo;
 
 /// Tokens that identify the kinds of listeners.
-pub const LISTENER_TCP: u32 = 0;
-pub const LISTENER_UNIX: u32 = 1;
+pub(crate) const LISTENER_TCP: u32 = 0;
+pub(crate) const LISTENER_UNIX: u32 = 1;
 /// A shard's own port (`core-endpoints`).
-pub const LISTENER_SHARD: u32 = 2;
-pub const LISTENER_TLS: u32 = 3;
+pub(crate) const LISTENER_SHARD: u32 = 2;
+pub(crate) const LISTENER_TLS: u32 = 3;
 /// Pseudo-listener for in-process connections (`in_process.rs`).
-pub const LISTENER_IN_PROCESS: u32 = 4;
+pub(crate) const LISTENER_IN_PROCESS: u32 = 4;
 
 /// How long start-up waits for a previous process to release an address.
 const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Listeners of one shard, with their tokens.
-pub type Listeners = Vec<(u32, OwnedFd)>;
+pub(crate) type Listeners = Vec<(u32, OwnedFd)>;
 
 /// The TCP listeners of a configuration.
-pub struct NewListeners {
+pub(crate) struct NewListeners {
     /// The newly opened listeners, by shard.
     pub opened: Vec<Listeners>,
     /// All configured addresses, with their tokens.
@@ -42,7 +42,7 @@ pub struct NewListeners {
 }
 
 /// Opens the listeners that the node starts with, for each shard.
-pub fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
+pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
     let nothing: Vec<_> = (0..shards).map(|_| Vec::new()).collect();
     // Tools that launch many servers match this text to try the next port.
     let aborting = |error: String| format!("{error}. Failed listening on port {}, aborting.", config.main_port());
@@ -60,7 +60,7 @@ pub fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
 }
 
 /// Opens a port at the addresses of `bind` for a single executor.
-pub fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, String> {
+pub(crate) fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, String> {
     let nothing = [Vec::new()];
     let mut opening = Opening::new(config, &nothing, ADDRESS_RELEASE_TIMEOUT);
     match opening.open_port(config, port, 0..1, token) {
@@ -71,7 +71,7 @@ pub fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, 
 }
 
 /// Checks that the shards to be added can open their `core-endpoints` ports.
-pub fn check_shard_ports(config: &Config, shards: Range<usize>) -> Result<(), String> {
+pub(crate) fn check_shard_ports(config: &Config, shards: Range<usize>) -> Result<(), String> {
     let nothing = [Vec::new()];
     shards.filter(|_| config.core_endpoints).try_for_each(|shard| {
         let mut opening = Opening::new(config, &nothing, Duration::ZERO);
@@ -80,7 +80,7 @@ pub fn check_shard_ports(config: &Config, shards: Range<usize>) -> Result<(), St
 }
 
 /// Returns a shard's TCP listeners, with their tokens.
-pub fn held(io: &ShardIo) -> Vec<(u32, OwnListener)> {
+pub(crate) fn held(io: &ShardIo) -> Vec<(u32, OwnListener)> {
     let mut held = Vec::new();
     for (token, fd) in io.listeners() {
         match OwnListener::of(fd) {
@@ -93,13 +93,13 @@ pub fn held(io: &ShardIo) -> Vec<(u32, OwnListener)> {
 }
 
 /// Opens the TCP listeners of `config` that are missing from `held`, which is indexed by shard.
-pub fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Result<NewListeners, String> {
+pub(crate) fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Result<NewListeners, String> {
     // The node is already serving, so do not wait for an address to become free.
     open_tcp(config, held, Duration::ZERO)
 }
 
 /// Configures and registers a connection accepted by the listener with this token.
-pub fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> SocketId {
+pub(crate) fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> SocketId {
     if !matches!(listener, LISTENER_UNIX | LISTENER_IN_PROCESS) {
         net::prepare_tcp(&fd, Duration::from_secs(config.tcp_keepalive.into()));
     }
@@ -107,12 +107,12 @@ pub fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> 
 }
 
 /// Whether connections to a listener with this token begin with a TLS handshake.
-pub fn uses_tls(listener: u32, config: &Config) -> bool {
+pub(crate) fn uses_tls(listener: u32, config: &Config) -> bool {
     listener == LISTENER_TLS || (listener == LISTENER_SHARD && config.has_tls_core_endpoints())
 }
 
 /// Starts accepting on `opened`, and closes TCP listeners that are not in `wanted`. Existing connections stay open.
-pub fn replace_listeners(io: &mut ShardIo, opened: Listeners, wanted: &[(u32, SocketAddr)]) {
+pub(crate) fn replace_listeners(io: &mut ShardIo, opened: Listeners, wanted: &[(u32, SocketAddr)]) {
     for (token, fd) in opened {
         io.listen(token, fd);
     }

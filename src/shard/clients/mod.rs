@@ -6,14 +6,14 @@
 //! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses.
 //! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica.
 
-pub mod accepting;
+pub(super) mod accepting;
 mod closing;
 mod handover;
-pub mod in_process;
+pub(super) mod in_process;
 mod input;
-pub mod listeners;
-pub mod output;
-pub mod pauses;
+pub(crate) mod listeners;
+pub(super) mod output;
+pub(super) mod pauses;
 mod tls;
 
 /// What happens to a client after its input or output has been handled.

@@ -1,4 +1,6 @@
 //! Client output: sends replies and pushes at the end of the tick, and enforces `client-output-buffer-limit`.
+//!
+//! The limit for replicas is in `control/replication/primary/output_limit.rs`.
 
 use std::time::{Duration, Instant};
 

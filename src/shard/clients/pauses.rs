@@ -9,14 +9,14 @@ use crate::shard::{Env, Shard};
 
 /// The parameters of a CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pause {
+pub(crate) struct Pause {
     pub until_ms: u64,
     pub writes_only: bool,
 }
 
 /// A reason for pausing writes, other than CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
+pub(crate) enum Hold {
     Failover,
     Shutdown,
     /// DEBUG RELOAD.
@@ -27,7 +27,7 @@ pub enum Hold {
 
 /// The pauses in force on this shard, and the clients waiting for them to end.
 #[derive(Default)]
-pub struct Pauses {
+pub(crate) struct Pauses {
     by_client: Option<Pause>,
     /// Whether writes are paused for each reason, as by CLIENT PAUSE WRITE. Indexed by [`Hold`].
     by_node: [bool; 4],
@@ -39,25 +39,25 @@ pub struct Pauses {
 
 impl Pauses {
     /// Returns whether any kind of pause is in force.
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.by_client.is_some() || self.are_writes_held()
     }
 
-    pub fn are_writes_held(&self) -> bool {
+    pub(crate) fn are_writes_held(&self) -> bool {
         self.by_node.contains(&true) || self.pending > 0
     }
 
     /// The CLIENT PAUSE that is in force.
-    pub fn by_client(&self) -> Option<Pause> {
+    pub(crate) fn by_client(&self) -> Option<Pause> {
         self.by_client
     }
 
-    pub fn is_held_for(&self, why: Hold) -> bool {
+    pub(crate) fn is_held_for(&self, why: Hold) -> bool {
         self.by_node[why as usize]
     }
 
     /// Returns whether writes are paused for any reason other than `why`.
-    pub fn is_paused_except_for(&self, why: Hold) -> bool {
+    pub(crate) fn is_paused_except_for(&self, why: Hold) -> bool {
         let is_held = self.by_node.iter().enumerate().any(|(other, holds)| *holds && other != why as usize);
         is_held || self.by_client.is_some() || self.pending > 0
     }
@@ -65,12 +65,12 @@ impl Pauses {
     /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
     /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
     /// a replica.
-    pub fn is_data_frozen(&self, transactions: &Transactions) -> bool {
+    pub(crate) fn is_data_frozen(&self, transactions: &Transactions) -> bool {
         self.is_paused() || transactions.locks().is_shard_exclusive()
     }
 
     /// Returns whether a client's command must wait for a pause to end.
-    pub fn applies_to(
+    pub(crate) fn applies_to(
         &self,
         env: &Env,
         transactions: &Transactions,
@@ -91,17 +91,17 @@ impl Pauses {
     }
 
     /// Pauses writes while a CLIENT PAUSE waits for running scripts. Follow with [`Shard::apply_holds`].
-    pub fn begin_pending(&mut self) {
+    pub(crate) fn begin_pending(&mut self) {
         self.pending += 1;
     }
 
     /// Ends the wait of a CLIENT PAUSE that has taken effect or was refused. Follow with [`Shard::apply_holds`].
-    pub fn end_pending(&mut self) {
+    pub(crate) fn end_pending(&mut self) {
         self.pending -= 1;
     }
 
     /// Makes a client wait until no pause is in force.
-    pub fn hold(&mut self, client: &mut Client) {
+    pub(crate) fn hold(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::PAUSE);
         self.waiting.push(client.socket);
     }
@@ -109,7 +109,7 @@ impl Pauses {
 
 impl Shard {
     /// Starts a CLIENT PAUSE on this shard. The data does not change during it.
-    pub fn pause(&mut self, pause: Pause) {
+    pub(crate) fn pause(&mut self, pause: Pause) {
         self.pauses.by_client = Some(pause);
         self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
@@ -117,7 +117,7 @@ impl Shard {
     }
 
     /// Ends CLIENT PAUSE on this shard.
-    pub fn unpause(&mut self) {
+    pub(crate) fn unpause(&mut self) {
         self.pauses.by_client = None;
         self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
@@ -130,7 +130,7 @@ impl Shard {
     }
 
     /// Pauses or resumes writes for the given reason. As in Redis, CLIENT PAUSE and UNPAUSE do not affect this.
-    pub fn hold_writes(&mut self, why: Hold, hold: bool) {
+    pub(crate) fn hold_writes(&mut self, why: Hold, hold: bool) {
         self.pauses.by_node[why as usize] = hold;
         self.apply_holds();
     }

@@ -1,4 +1,5 @@
-//! Checks commands against the cluster topology, to decide whether they run here or are redirected.
+//! Applies the cluster redirection rules to commands, blocks and scripts. The rules and their replies, such as MOVED,
+//! are in `route.rs`.
 //!
 //! A command is checked on arrival, by its slot alone, and again under its locks where it runs. The topology may have
 //! changed in between, and only that shard knows which keys of an open slot are present.
@@ -31,7 +32,7 @@ const OTHER_SLOT: Error = Error::text("ERR Script attempted to access keys that 
 const SLOT_LOST: Error = Error::text("ERR This node lost a slot while the script was writing to it");
 
 /// The slot state against which a running script's commands are checked.
-pub struct ScriptSlots {
+pub(crate) struct ScriptSlots {
     /// The topology at the script's start, so that a slot opened meanwhile does not stop it halfway.
     view: Rc<View>,
     routing: Routing,
@@ -119,7 +120,7 @@ impl ClusterPart {
 
     /// Checks a data command on the shard that holds its keys.
     #[inline]
-    pub fn check_call(&self, env: &Env, data: &mut Data, call: &Call, args: &Args<'_>) -> Outcome {
+    pub(crate) fn check_call(&self, env: &Env, data: &mut Data, call: &Call, args: &Args<'_>) -> Outcome {
         let is_served = |slot| self.view.serves_all(slot) || self.is_replica_read(env, call.id, slot, call.routing);
         if call.applied || call.hash.is_some_and(|hash| is_served(hash.slot)) {
             Ok(())
@@ -156,17 +157,17 @@ impl ClusterPart {
     }
 
     /// Fails with a redirection if the slot that a block or a task has written to is lost.
-    pub fn check_slot_kept(&self, env: &Env, slot: u16, routing: Routing) -> Outcome {
+    pub(crate) fn check_slot_kept(&self, env: &Env, slot: u16, routing: Routing) -> Outcome {
         self.loss_of(slot).map_or(Ok(()), |redirect| Err(self.redirection(env, redirect, routing)))
     }
 
     /// Returns the slot of a block's keys, if this node accepts writes to it.
-    pub fn writable_slot(&self, env: &Env, batch: &Batch) -> Option<u16> {
+    pub(crate) fn writable_slot(&self, env: &Env, batch: &Batch) -> Option<u16> {
         demand_of_block(env, batch).ok()?.slot.filter(|slot| self.view.accepts_writes(*slot))
     }
 
     /// Checks a block that is about to run, on the shard that holds its keys.
-    pub fn check_block_slot(&self, env: &Env, data: &mut Data, batch: &Batch, traits: CombinedFlags) -> Outcome {
+    pub(crate) fn check_block_slot(&self, env: &Env, data: &mut Data, batch: &Batch, traits: CombinedFlags) -> Outcome {
         let Some(first) = batch.requests.first().filter(|first| !first.origin.from_primary) else { return Ok(()) };
         let demand = demand_of_block(env, batch).map(|demand| demand.with(traits));
         let uses = batch.requests.iter().map(|it| (it.command, batch.args(it), usize::from(it.origin.database)));
@@ -174,19 +175,19 @@ impl ClusterPart {
     }
 
     /// Whether a block's keys are in an open slot, so that its routing depends on which of them are present.
-    pub fn is_in_open_slot(&self, env: &Env, batch: &Batch) -> bool {
+    pub(crate) fn is_in_open_slot(&self, env: &Env, batch: &Batch) -> bool {
         demand_of_block(env, batch).is_ok_and(|demand| demand.slot.is_some_and(|slot| self.is_open(slot)))
     }
 
     /// Whether a slot is being migrated key by key.
-    pub fn is_open(&self, slot: u16) -> bool {
+    pub(crate) fn is_open(&self, slot: u16) -> bool {
         let topology = self.topology();
         topology.migrating.contains_key(&slot) || topology.importing.contains_key(&slot)
     }
 
     /// Checks that a blocked command may keep waiting. It may not while the cluster is down, because no write can
     /// unblock it.
-    pub fn check_blocked(&self, env: &Env, client: &Client) -> Outcome {
+    pub(crate) fn check_blocked(&self, env: &Env, client: &Client) -> Outcome {
         let Some(blocked) = client.blocked.as_ref().filter(|blocked| !blocked.keys.is_empty()) else { return Ok(()) };
         let view = &self.view;
         let served = if view.topology.is_down {
@@ -201,7 +202,7 @@ impl ClusterPart {
     // Scripts
 
     /// Checks a script that is about to run outside a block, on the shard that holds its declared keys.
-    pub fn check_script(
+    pub(crate) fn check_script(
         &self,
         env: &Env,
         data: &mut Data,
@@ -214,7 +215,7 @@ impl ClusterPart {
         self.check(env, data, demand, origin.routing, std::iter::once((id, *args, origin.database.into())))
     }
 
-    pub fn script_slots(&self, first_key: Option<&[u8]>, routing: Routing) -> ScriptSlots {
+    pub(crate) fn script_slots(&self, first_key: Option<&[u8]>, routing: Routing) -> ScriptSlots {
         ScriptSlots {
             view: self.view.clone(),
             routing,
@@ -226,7 +227,7 @@ impl ClusterPart {
     }
 
     /// Checks a command called by a script, on the shard that holds its keys.
-    pub fn check_script_call(
+    pub(crate) fn check_script_call(
         &self,
         env: &Env,
         data: &mut Data,
@@ -252,7 +253,7 @@ impl ClusterPart {
 
     /// Fails if a slot that a suspended script has written to is lost. The error is a redirection only if the script is
     /// safe to retry, that is, if it has written to no other slot.
-    pub fn check_script_writes(&self, env: &Env, script: &ScriptSlots) -> Outcome {
+    pub(crate) fn check_script_writes(&self, env: &Env, script: &ScriptSlots) -> Outcome {
         let Some(first) = script.written else { return Ok(()) };
         match &script.also_written {
             None => self.check_slot_kept(env, first, script.routing),
@@ -323,14 +324,14 @@ fn presence<'a>(env: &Env, data: &mut Data, slot: u16, uses: impl Iterator<Item 
 impl tasks::TaskCall {
     /// Returns a redirection if one applies, and otherwise `refusal`. A node that has just become a replica thus
     /// answers MOVED, not READONLY.
-    pub fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {
+    pub(crate) fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {
         let check = |shard: &mut Shard| shard.cluster.check_in_block(&shard.env, id, &self.args(), self.routing).err();
         self.here(|shard, _| if shard.gates.cluster { check(shard) } else { None }).unwrap_or(refusal)
     }
 
     /// Returns the slot check for a command that runs as a task. Call it under the command's locks, on a shard that
     /// holds its keys.
-    pub fn slot_check(&self, id: CommandId) -> impl FnOnce(&mut Shard) -> Outcome + Send + use<> {
+    pub(crate) fn slot_check(&self, id: CommandId) -> impl FnOnce(&mut Shard) -> Outcome + Send + use<> {
         let is_checked = self.here(|shard, _| shard.gates.cluster) && !self.applied;
         let args = is_checked.then(|| self.args().to_owned());
         let (in_block, database, routing) = (self.locked, self.database, self.routing);

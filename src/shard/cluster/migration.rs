@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_millis(1);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An order from the control executor. `task` is echoed in the [`Report`].
-pub enum MigrationOrder {
+pub(crate) enum MigrationOrder {
     /// Replaces the set of slots whose keys are hidden.
     Hide(SlotSet),
     /// Removes the keys of these slots on all shards. Sent to the first shard.
@@ -50,7 +50,7 @@ pub enum MigrationOrder {
 }
 
 /// A message to the control executor.
-pub enum Report {
+pub(crate) enum Report {
     /// A client's command for the driver. `name` is the subcommand.
     Command {
         name: &'static str,
@@ -76,7 +76,7 @@ pub enum Report {
 }
 
 /// Forwards a command to the migration driver.
-pub async fn command(call: Rc<TaskCall>, name: &'static str) -> Result<Out, Error> {
+pub(crate) async fn command(call: Rc<TaskCall>, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.env.config.cluster_enabled) {
         return Err(NOT_ENABLED);
     }
@@ -87,7 +87,7 @@ pub async fn command(call: Rc<TaskCall>, name: &'static str) -> Result<Out, Erro
 }
 
 /// TRIMSLOTS, which a Redis primary sends to make its replicas remove the keys of slots.
-pub async fn trim_slots(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(crate) async fn trim_slots(call: Rc<TaskCall>) -> Result<Out, Error> {
     let slots = requests::trim_slots(&call.args())?;
     call.here(|shard, _| {
         let is_served = |slot: &u16| shard.cluster.topology().owner(*slot) == Some(crate::slots::Topology::MYSELF);

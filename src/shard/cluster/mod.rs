@@ -11,7 +11,7 @@
 //! the shard that runs it decides.
 
 mod checks;
-pub mod migration;
+pub(crate) mod migration;
 mod pubsub;
 mod removal;
 mod route;
@@ -21,8 +21,8 @@ use std::sync::Arc;
 
 pub(super) use checks::ScriptSlots;
 pub(super) use pubsub::is_bus_behind;
-pub use pubsub::{BusDeliveries, BusMessages};
-pub use removal::{await_removal, drop_slots, flush_slot};
+pub(crate) use pubsub::{BusDeliveries, BusMessages};
+pub(crate) use removal::{await_removal, drop_slots, flush_slot};
 
 use super::{Env, Shard, ShardIo};
 use crate::commands::Error;
@@ -45,18 +45,18 @@ pub(super) struct ClusterPart {
 
 impl ClusterPart {
     /// Returns the current topology. Before the first update it is that of a node without slots.
-    pub fn topology(&self) -> &Arc<Topology> {
+    pub(super) fn topology(&self) -> &Arc<Topology> {
         &self.view.topology
     }
 
     /// Whether the slot belongs to this node or its primary. Always true outside cluster mode.
-    pub fn serves_slot(&self, env: &Env, slot: u16) -> bool {
+    pub(super) fn serves_slot(&self, env: &Env, slot: u16) -> bool {
         !env.config.cluster_enabled || self.view.is_owned_by_self_or_primary(slot)
     }
 }
 
 impl Shard {
-    pub fn take_topology(&mut self, io: &mut ShardIo, topology: Arc<Topology>) {
+    pub(crate) fn take_topology(&mut self, io: &mut ShardIo, topology: Arc<Topology>) {
         let before = std::mem::replace(&mut self.cluster.view, Rc::new(route::View::new(topology)));
         self.lock_for_removal();
         self.release_awaiting_role();

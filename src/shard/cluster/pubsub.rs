@@ -27,21 +27,21 @@ use crate::slots::slot_of;
 
 /// The messages published in this tick.
 #[derive(Default)]
-pub struct Outgoing {
+pub(super) struct Outgoing {
     messages: Vec<Publication>,
     bytes: usize,
 }
 
 /// The control executor's accounting of messages from other nodes that it has passed to the shards.
 #[derive(Default)]
-pub struct BusDeliveries {
+pub(crate) struct BusDeliveries {
     undelivered_bytes: Arc<AtomicUsize>,
     /// The number of messages dropped since the limit was reached.
     dropped: usize,
 }
 
 /// Messages from other nodes. They count as undelivered until this value is dropped.
-pub struct BusMessages {
+pub(crate) struct BusMessages {
     messages: Vec<Publication>,
     bytes: usize,
     undelivered_bytes: Arc<AtomicUsize>,
@@ -50,7 +50,7 @@ pub struct BusMessages {
 impl BusDeliveries {
     /// Accepts messages for delivery. Returns `None` once the backlog exceeds the limit, and until it has fallen to
     /// half.
-    pub fn admit(&mut self, messages: Vec<Publication>) -> Option<Arc<BusMessages>> {
+    pub(crate) fn admit(&mut self, messages: Vec<Publication>) -> Option<Arc<BusMessages>> {
         let limit = if self.dropped == 0 { UNDELIVERED_BUS_BYTES } else { UNDELIVERED_BUS_BYTES / 2 };
         if self.undelivered_bytes.load(Ordering::Relaxed) > limit {
             if self.dropped == 0 {
@@ -76,7 +76,7 @@ impl Drop for BusMessages {
 
 impl ClusterPart {
     /// Queues a message for the other nodes.
-    pub fn publish_on_bus(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], message: Bytes) {
+    pub(crate) fn publish_on_bus(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], message: Bytes) {
         let outgoing = &mut self.outgoing;
         outgoing.bytes += channel.len() + message.len();
         let channel = Bytes::copy_from_slice(channel);
@@ -88,7 +88,7 @@ impl ClusterPart {
 
     /// Sends the queued messages to the control executor.
     #[inline]
-    pub fn post_to_bus(&mut self, io: &mut ShardIo) {
+    pub(crate) fn post_to_bus(&mut self, io: &mut ShardIo) {
         if !self.outgoing.messages.is_empty() {
             let messages = std::mem::take(&mut self.outgoing).messages;
             send_to_control(io, ControlRequest::Cluster(ClusterControl::Publish(messages)));
@@ -107,7 +107,7 @@ impl ClusterPart {
 }
 
 /// Returns whether publishers must wait for the control executor.
-pub fn is_bus_behind(gates: Gates, io: &ShardIo) -> bool {
+pub(crate) fn is_bus_behind(gates: Gates, io: &ShardIo) -> bool {
     gates.cluster && io.untaken(CONTROL) > MAX_BUS_MESSAGES_IN_FLIGHT
 }
 

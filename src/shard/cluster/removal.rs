@@ -44,7 +44,7 @@ const ANNOUNCE_INTERVAL_MS: u64 = 200;
 
 /// The state of one shard's background removal.
 #[derive(Default)]
-pub struct Removal {
+pub(crate) struct Removal {
     state: State,
     /// The slots that may still have keys.
     pending: SlotSet,
@@ -68,12 +68,12 @@ enum State {
 
 impl Removal {
     #[inline]
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.state != State::Idle
     }
 
     /// Takes the lock that was granted for the next step.
-    pub fn on_lock(&mut self, io: &mut ShardIo, ticket: Ticket) {
+    pub(crate) fn on_lock(&mut self, io: &mut ShardIo, ticket: Ticket) {
         self.state = State::Locked(ticket);
         io.tick_again();
     }
@@ -148,7 +148,7 @@ fn may_remove(env: &Env, pauses: &Pauses) -> bool {
 ///
 /// Returns once this and all earlier removals are complete and logged. It also returns if the node becomes a replica,
 /// whose keys only its primary may remove.
-pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
+pub(crate) async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
     let ask = |to| {
         let slots = slots.clone();
         ask_task(core, to, move |core| async move {
@@ -166,7 +166,7 @@ pub async fn drop_slots(core: &Rc<Core<Shard>>, slots: SlotSet) {
 }
 
 /// Waits until no removal of `slot` is in progress. The caller must hold no locks.
-pub async fn await_removal(call: &TaskCall, slot: u16) {
+pub(crate) async fn await_removal(call: &TaskCall, slot: u16) {
     let is_pending = move |shard: &mut Shard, _: &mut ShardIo| shard.cluster.removal.pending.contains(slot);
     if call.on(call.slots().shard_of(slot), is_pending).await == Some(true) {
         drop_slots(&call.core, SlotSet::default()).await;
@@ -175,7 +175,7 @@ pub async fn await_removal(call: &TaskCall, slot: u16) {
 
 /// `CLUSTER FLUSHSLOT slot [SYNC|ASYNC]`. It is atomic like FLUSHDB. Large values are freed in the background in both
 /// modes.
-pub async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(crate) async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let slot = options::slot(args.get(2))?;
     if args.len() > 4 || args.len() == 4 && !args.is(3, "sync") && !args.is(3, "async") {

@@ -1,4 +1,5 @@
-//! The cluster redirection rules, as functions of a topology. Their order and error texts match Redis and Valkey.
+//! The cluster redirection rules and their replies (MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN), as functions of a
+//! topology. Their order and error texts match Redis and Valkey.
 
 use std::sync::{Arc, LazyLock};
 
@@ -11,7 +12,7 @@ use crate::slots::{Endpoint, NodeIndex, SLOTS, SlotSet, Topology, slot_of};
 
 /// Why a command does not run on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Redirect {
+pub(super) enum Redirect {
     Moved(u16, NodeIndex),
     Ask(u16, NodeIndex),
     TryAgain,
@@ -23,7 +24,7 @@ pub enum Redirect {
 
 /// The condition under which a command on a slot is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Served {
+pub(super) enum Served {
     Always,
     /// Only if all keys are still here.
     Migrating(NodeIndex),
@@ -33,7 +34,7 @@ pub enum Served {
 
 /// Which keys of a command or block in an open slot are present.
 #[derive(Default)]
-pub struct Presence {
+pub(super) struct Presence {
     pub any_present: bool,
     pub any_missing: bool,
     pub several: bool,
@@ -42,7 +43,7 @@ pub struct Presence {
 }
 
 impl Served {
-    pub fn check_presence(self, slot: u16, keys: &Presence) -> Result<(), Redirect> {
+    pub(super) fn check_presence(self, slot: u16, keys: &Presence) -> Result<(), Redirect> {
         match self {
             Served::Migrating(_) | Served::Importing if keys.crosses_databases => Err(Redirect::TryAgain),
             Served::Migrating(_) if keys.any_missing && keys.any_present => Err(Redirect::TryAgain),
@@ -55,18 +56,18 @@ impl Served {
 
 /// The routing requirements of a command or block: its slot and its kind of access.
 #[derive(Clone, Copy, Default)]
-pub struct Demand {
+pub(super) struct Demand {
     pub slot: Option<u16>,
     /// The combined traits of the commands that have keys.
     traits: CombinedFlags,
 }
 
 impl Demand {
-    pub fn of(command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
+    pub(super) fn of(command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
         Demand::default().and(command, args)
     }
 
-    pub fn and(mut self, command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
+    pub(super) fn and(mut self, command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
         let (mut names_any, mut crosses) = (false, false);
         keys::for_each_routed(command, args, |index| {
             let slot = slot_of(args.get(index));
@@ -81,7 +82,7 @@ impl Demand {
     }
 
     /// Adds the write flag from `traits`, which for a script include its own declared flags.
-    pub fn with(mut self, traits: CombinedFlags) -> Demand {
+    pub(super) fn with(mut self, traits: CombinedFlags) -> Demand {
         if traits.flags().has(Flags::WRITE) && !self.writes() {
             self.traits = self.traits.and(CombinedFlags::of_flags(Flags::WRITE));
         }
@@ -98,12 +99,12 @@ impl Demand {
 }
 
 /// Whether the command is MIGRATE, which runs on either side of an open slot regardless of which keys are present.
-pub fn moves_keys(command: &Command) -> bool {
+pub(super) fn moves_keys(command: &Command) -> bool {
     command.name == "migrate"
 }
 
 /// A topology, prepared for routing.
-pub struct View {
+pub(super) struct View {
     pub topology: Arc<Topology>,
     /// The slots of this node or its primary that are not open. Empty while the cluster is down.
     stable: SlotSet,
@@ -119,7 +120,7 @@ impl Default for View {
 }
 
 impl View {
-    pub fn new(topology: Arc<Topology>) -> View {
+    pub(super) fn new(topology: Arc<Topology>) -> View {
         let mut view = View { is_replica: topology.primary.is_some(), topology, stable: SlotSet::default() };
         let Topology { migrating, importing, is_down, .. } = &*view.topology;
         if !is_down {
@@ -131,38 +132,38 @@ impl View {
 
     /// Whether every command on this slot runs here. This is the fast path that skips [`View::check_route`].
     #[inline]
-    pub fn serves_all(&self, slot: u16) -> bool {
+    pub(super) fn serves_all(&self, slot: u16) -> bool {
         !self.is_replica && self.stable.contains(slot)
     }
 
     /// Whether a read-only command of a READONLY client runs here without further checks.
     #[inline]
-    pub fn serves_reads(&self, slot: u16, routing: Routing) -> bool {
+    pub(super) fn serves_reads(&self, slot: u16, routing: Routing) -> bool {
         routing.has(Routing::READ_ONLY) && self.stable.contains(slot)
     }
 
-    pub fn is_mine(&self, slot: u16) -> bool {
+    pub(super) fn is_mine(&self, slot: u16) -> bool {
         self.topology.owner(slot) == Some(Topology::MYSELF)
     }
 
     /// Whether the slot belongs to this node or its primary.
-    pub fn is_owned_by_self_or_primary(&self, slot: u16) -> bool {
+    pub(super) fn is_owned_by_self_or_primary(&self, slot: u16) -> bool {
         self.topology.owner(slot) == Some(self.topology.primary.unwrap_or(Topology::MYSELF))
     }
 
     /// Whether any client may write to this slot here, while the cluster is up.
-    pub fn accepts_writes(&self, slot: u16) -> bool {
+    pub(super) fn accepts_writes(&self, slot: u16) -> bool {
         self.is_mine(slot) || !self.is_replica && self.topology.importing.contains_key(&slot)
     }
 
     /// Whether both views serve the same slots.
-    pub fn has_same_slots(&self, other: &View) -> bool {
+    pub(super) fn has_same_slots(&self, other: &View) -> bool {
         let (a, b) = (&self.topology, &other.topology);
         (a.is_down, a.primary, &a.importing, &a.owners) == (b.is_down, b.primary, &b.importing, &b.owners)
     }
 
     /// Makes all routing decisions that do not depend on which keys are present.
-    pub fn check_route(&self, demand: Demand, routing: Routing, config: &Config) -> Result<Served, Redirect> {
+    pub(super) fn check_route(&self, demand: Demand, routing: Routing, config: &Config) -> Result<Served, Redirect> {
         let Some(slot) = demand.slot.filter(|slot| !self.serves_all(*slot)) else { return Ok(Served::Always) };
         let topology = &*self.topology;
         let owner = topology.owner(slot).ok_or(Redirect::Unassigned)?;
@@ -196,7 +197,7 @@ impl View {
 
     /// Returns the error reply for a redirection.
     #[cold]
-    pub fn error(&self, redirect: Redirect, routing: Routing, config: &Config) -> Error {
+    pub(super) fn error(&self, redirect: Redirect, routing: Routing, config: &Config) -> Error {
         let to = |code: &str, slot: u16, node: NodeIndex| {
             let node = &self.topology.nodes[usize::from(node)];
             Error::with(format!("{code} {slot} {}:{}", host(node, routing, config), port(node, slot, routing)))
@@ -217,7 +218,7 @@ impl Redirect {
     /// Returns the error for a command called by a script. It must not look like a redirection, because the script may
     /// already have written.
     #[cold]
-    pub fn in_script(self, command: &str) -> Error {
+    pub(super) fn in_script(self, command: &str) -> Error {
         match self {
             Redirect::Moved(..) | Redirect::Ask(..) => {
                 Error::text("ERR Script attempted to access a non local key in a cluster node")

@@ -1,4 +1,5 @@
-//! Background work: active expiry, lazy freeing, memory compaction, statistics, and closing idle and dead clients.
+//! Schedules background work: active expiry (`keyspace/expiry.rs`), lazy freeing, memory compaction, statistics, and
+//! the sweep for idle and dead clients (`shard/clients/closing.rs`).
 //!
 //! Each job runs as a task in the background queue and yields after a bounded amount of work.
 
@@ -32,7 +33,7 @@ const EXPIRE_PERCENT: u32 = 25;
 
 /// State of the background work.
 #[derive(Default)]
-pub struct Upkeep {
+pub(crate) struct Upkeep {
     /// Dropped tables that are being freed incrementally.
     garbage: VecDeque<Garbage>,
     /// Whether the lazy-free task is running.
@@ -47,13 +48,13 @@ pub struct Upkeep {
 
 impl Upkeep {
     /// Whether flushed tables still wait to be freed.
-    pub fn has_garbage(&self) -> bool {
+    pub(crate) fn has_garbage(&self) -> bool {
         !self.garbage.is_empty()
     }
 
     /// Compacts the data and makes the allocator release its free pages once enough has been freed. The allocator would
     /// otherwise delay that.
-    pub fn give_back_memory(&mut self, env: &Env) {
+    pub(crate) fn give_back_memory(&mut self, env: &Env) {
         let used = self.update_peak_memory();
         let enough = (GIVE_BACK_BYTES / env.shards() as i64).max(used / 4);
         let is_quiet = self.garbage.is_empty() && lazy_free::is_empty();
@@ -65,7 +66,7 @@ impl Upkeep {
     }
 
     /// Releases free pages at once, and starts compacting pages that only a few entries keep alive.
-    pub fn compact_memory(&mut self, env: &Env) {
+    pub(crate) fn compact_memory(&mut self, env: &Env) {
         memory::release();
         if self.is_compacting {
             return;
@@ -84,7 +85,7 @@ impl Upkeep {
     }
 
     /// Queues a dropped table for incremental freeing.
-    pub fn discard(&mut self, env: &Env, garbage: Garbage) {
+    pub(crate) fn discard(&mut self, env: &Env, garbage: Garbage) {
         // Memory use may have grown since the last housekeeping round.
         self.update_peak_memory();
         self.garbage.push_back(garbage);
@@ -93,7 +94,7 @@ impl Upkeep {
 
     /// Starts the lazy-free task unless it is running.
     #[cold]
-    pub fn free_in_background(&mut self, env: &Env) {
+    pub(crate) fn free_in_background(&mut self, env: &Env) {
         if self.is_freeing {
             return;
         }
@@ -118,18 +119,18 @@ impl Upkeep {
     }
 
     /// Returns the number of keys and objects waiting to be freed.
-    pub fn pending_frees(&self) -> usize {
+    pub(crate) fn pending_frees(&self) -> usize {
         self.garbage.iter().map(Garbage::entries).sum::<usize>() + lazy_free::len()
     }
 
     /// Turns active expiry on or off, for DEBUG SET-ACTIVE-EXPIRE.
-    pub fn set_active_expiry(&mut self, on: bool) {
+    pub(crate) fn set_active_expiry(&mut self, on: bool) {
         self.active_expiry_disabled = !on;
     }
 }
 
 /// Starts the background tasks of a shard.
-pub fn start(core: &Rc<Core<Shard>>) {
+pub(crate) fn start(core: &Rc<Core<Shard>>) {
     lazy_free::enable();
     core.tasks.spawn(run_periodic_work(core.clone()));
 }

@@ -33,7 +33,7 @@ use crate::transaction::locks::Mode;
 use crate::types::lazy_free;
 
 /// Returns the eviction policy of a configuration.
-pub fn policy(config: &Config) -> Policy {
+pub(crate) fn policy(config: &Config) -> Policy {
     let kind = match config.maxmemory_policy {
         MaxmemoryPolicy::Noeviction => PolicyKind::NoEviction,
         MaxmemoryPolicy::AllkeysLru => PolicyKind::AllKeysLru,
@@ -78,7 +78,7 @@ async fn evict_in_turns(core: Rc<Core<Shard>>) {
 
 /// State of background eviction.
 #[derive(Default)]
-pub struct Eviction {
+pub(crate) struct Eviction {
     /// Whether the background eviction task is running.
     is_on: bool,
     /// Whether a command in this tick found memory above the limit.
@@ -95,13 +95,13 @@ pub struct Eviction {
 
 #[cfg(test)]
 impl Data {
-    pub fn is_evicting(&self) -> bool {
+    pub(crate) fn is_evicting(&self) -> bool {
         self.eviction.is_on
     }
 }
 
 /// The data, with what decides whether and which keys may be evicted.
-pub struct Evictor<'a> {
+pub(crate) struct Evictor<'a> {
     env: &'a Env,
     data: &'a mut Data,
     gates: &'a mut Gates,
@@ -116,12 +116,12 @@ impl Evictor<'_> {
     /// The shard evicts its own keys, and asks fuller shards to do the same in their next tick. The command is refused
     /// only if memory is still above the limit and no shard has anything to evict.
     #[inline]
-    pub fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
+    pub(crate) fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
         self.make_room_for(self.env.commands.get(id).flags)
     }
 
     /// Evicts to make room for an operation with these command flags, or refuses it.
-    pub fn make_room_for(&mut self, flags: Flags) -> Result<(), Error> {
+    pub(crate) fn make_room_for(&mut self, flags: Flags) -> Result<(), Error> {
         // As in Redis, nothing is evicted while clients are paused.
         let has_room = !is_above_limit(self.env, *self.gates) || self.gates.paused || self.evict_for_command();
         match flags.has(Flags::DENYOOM) {
@@ -172,7 +172,7 @@ impl Evictor<'_> {
     /// Parks the client and returns true if its command must wait for eviction. The command is then retried later. Only
     /// called while the `full` gate is on.
     #[cold]
-    pub fn waits_for_memory(&mut self, client: &mut Client) -> bool {
+    pub(crate) fn waits_for_memory(&mut self, client: &mut Client) -> bool {
         if !is_memory_full(self.env, self.gates) {
             return false;
         }
@@ -187,7 +187,7 @@ impl Evictor<'_> {
     /// Returns whether the next remote command must wait, because remote commands have allocated too much since this
     /// shard found memory full.
     #[cold]
-    pub fn has_filled_memory(&mut self, next: CommandId) -> bool {
+    pub(crate) fn has_filled_memory(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
         let waits = grown > OVERSHOOT_BYTES as i64
             && self.env.commands.get(next).flags.has(Flags::DENYOOM)
@@ -200,7 +200,7 @@ impl Evictor<'_> {
 
     /// Accumulates the sampled time above `maxmemory`, and returns the length of the current period above it. The limit
     /// is node-wide, so only the first shard counts.
-    pub fn sample_time_above_limit(&mut self) -> Duration {
+    pub(crate) fn sample_time_above_limit(&mut self) -> Duration {
         let earlier = self.data.eviction.above_limit.take();
         if self.env.id != 0 || !is_above_limit(self.env, *self.gates) {
             return Duration::ZERO;
@@ -232,7 +232,7 @@ impl Evictor<'_> {
     }
 
     /// Starts background eviction if memory is above the limit, even if no client sends a command.
-    pub fn enforce_maxmemory(&mut self) {
+    pub(crate) fn enforce_maxmemory(&mut self) {
         self.sample_time_above_limit();
         if self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates) {
             self.start_evicting();
@@ -261,7 +261,7 @@ impl Evictor<'_> {
 
     /// Publishes this shard's evictable count and, if memory was above the limit, asks fuller shards to evict. Runs at
     /// the end of each tick while `maxmemory` is set.
-    pub fn share_eviction(&mut self, io: &mut ShardIo) {
+    pub(crate) fn share_eviction(&mut self, io: &mut ShardIo) {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
         if wanted || self.env.now_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS {
             self.publish_evictable();
@@ -294,7 +294,7 @@ impl Evictor<'_> {
 
 /// Returns whether memory is so far above the limit that allocating commands must wait for eviction. False during a
 /// client pause: nothing is evicted then, writers already wait, and readers should not queue up after them.
-pub fn is_memory_full(env: &Env, gates: &mut Gates) -> bool {
+pub(crate) fn is_memory_full(env: &Env, gates: &mut Gates) -> bool {
     if gates.full {
         let limit = env.config.maxmemory as usize;
         let is_above = gates.memory_limit && counted_bytes(env) > limit.saturating_add(OVERSHOOT_BYTES);
@@ -305,7 +305,7 @@ pub fn is_memory_full(env: &Env, gates: &mut Gates) -> bool {
 
 /// Returns whether this shard enforces `maxmemory`. A replica normally leaves that to its primary, and the node's
 /// own files are loaded in full.
-pub fn enforces_maxmemory(env: &Env) -> bool {
+pub(crate) fn enforces_maxmemory(env: &Env) -> bool {
     env.config.maxmemory > 0
         && match env.role {
             Role::Primary => true,

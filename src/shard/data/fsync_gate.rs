@@ -37,7 +37,7 @@ impl Shared {
     }
 
     /// Records that every batch numbered below `below` is on disk. Returns the shards to notify.
-    pub fn set_on_disk(&self, below: u64, shards: usize) -> impl Iterator<Item = usize> {
+    pub(crate) fn set_on_disk(&self, below: u64, shards: usize) -> impl Iterator<Item = usize> {
         self.on_disk.store(below, Ordering::SeqCst);
         let waits = |awaits: &AtomicBool| awaits.load(Ordering::SeqCst) && awaits.swap(false, Ordering::SeqCst);
         (0..shards).filter(move |shard| waits(&self.of(*shard).awaits_disk))
@@ -46,7 +46,7 @@ impl Shared {
 
 /// This shard's record of writes that are not on disk yet. Local batches are counted from 1.
 #[derive(Default)]
-pub struct Unsaved {
+pub(crate) struct Unsaved {
     /// For each bucket, the local batch with the last write to one of its keys.
     written: Vec<u64>,
     /// The last local batch with a write that may affect any key.
@@ -82,19 +82,19 @@ impl Unsaved {
         }
     }
 
-    pub fn is_waited_for(&self) -> bool {
+    pub(crate) fn is_waited_for(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Records a write that may affect any key of this shard.
-    pub fn note_any_key(&mut self, gates: Gates) {
+    pub(crate) fn note_any_key(&mut self, gates: Gates) {
         if gates.unsaved {
             self.anything = self.open();
         }
     }
 
     /// Returns whether keys lent to another shard may have writes that are not on disk.
-    pub fn affects(&mut self, env: &Env, claims: &Claims) -> bool {
+    pub(crate) fn affects(&mut self, env: &Env, claims: &Claims) -> bool {
         let below = env.shared.on_disk_below();
         self.advance(below);
         let saved = self.saved;
@@ -104,7 +104,7 @@ impl Unsaved {
     }
 
     /// Records that keys lent for writing have been returned by another shard.
-    pub fn note_returned(&mut self, env: &Env, gates: Gates, claims: &Claims) {
+    pub(crate) fn note_returned(&mut self, env: &Env, gates: Gates, claims: &Claims) {
         let mut modes = claims.keys().iter().map(|(_, mode)| *mode).chain(claims.whole());
         if gates.unsaved && modes.any(|mode| mode == Mode::Exclusive) {
             self.note_written_elsewhere(env, gates);
@@ -112,7 +112,7 @@ impl Unsaved {
     }
 
     /// Records that another shard wrote keys that are here now, in a batch that is already numbered.
-    pub fn note_written_elsewhere(&mut self, env: &Env, gates: Gates) {
+    pub(crate) fn note_written_elsewhere(&mut self, env: &Env, gates: Gates) {
         if gates.unsaved {
             self.elsewhere = env.shared.sequencer.next();
         }
@@ -126,7 +126,7 @@ impl Unsaved {
     }
 
     /// Takes the output that may be sent to a client now.
-    pub fn take_saved_output(&mut self, env: &Env, client: &mut Client) -> Option<Out> {
+    pub(crate) fn take_saved_output(&mut self, env: &Env, client: &mut Client) -> Option<Out> {
         let (output, shared) = (&mut client.output, &env.shared);
         if let Some(unsaved) = &output.awaiting_fsync {
             let is_saved = unsaved.0 <= shared.on_disk_below();
@@ -149,7 +149,7 @@ impl Unsaved {
 
     /// Releases the replies whose writes have reached the disk. Returns true if no reply waits any more, so that the
     /// gates must be recomputed.
-    pub fn release_saved(&mut self, env: &Env, clients: &mut ClientTable) -> bool {
+    pub(crate) fn release_saved(&mut self, env: &Env, clients: &mut ClientTable) -> bool {
         loop {
             let below = env.shared.on_disk_below();
             self.advance(below);
@@ -173,7 +173,14 @@ impl Unsaved {
 impl Data {
     /// Records a finished command's writes, and returns whether its reply reveals data that is not on disk.
     #[inline(never)]
-    pub fn reply_needs_fsync(&mut self, env: &Env, route: Route, call: &Call, args: &Args<'_>, changed: bool) -> bool {
+    pub(crate) fn reply_needs_fsync(
+        &mut self,
+        env: &Env,
+        route: Route,
+        call: &Call,
+        args: &Args<'_>,
+        changed: bool,
+    ) -> bool {
         let below = env.shared.on_disk_below();
         let (unsaved, keyspace) = (&mut self.unsaved, &self.keyspace);
         unsaved.advance(below);

@@ -14,7 +14,7 @@ const NOTE_INTERVAL_MS: u64 = 1000;
 
 /// The slots that are being imported.
 #[derive(Default)]
-pub struct Importing {
+pub(crate) struct Importing {
     pub(super) slots: Option<SlotSet>,
     /// When the slots are next logged. Only set on the first shard.
     note_at_ms: Option<u64>,
@@ -22,16 +22,16 @@ pub struct Importing {
 
 impl Importing {
     #[inline]
-    pub fn contains(&self, slot: u16) -> bool {
+    pub(crate) fn contains(&self, slot: u16) -> bool {
         self.slots.as_ref().is_some_and(|slots| slots.contains(slot))
     }
 
-    pub fn hides(&self, key: &[u8]) -> bool {
+    pub(crate) fn hides(&self, key: &[u8]) -> bool {
         self.slots.is_some() && self.contains(crate::slots::slot_of(key))
     }
 
     /// Fails all imports, after a command has emptied a database or an importing slot.
-    pub fn fail_all(&self, io: &mut ShardIo) {
+    pub(crate) fn fail_all(&self, io: &mut ShardIo) {
         if self.slots.is_some() {
             send_to_control(io, ControlRequest::Migration(Report::Flushed));
         }
@@ -40,7 +40,7 @@ impl Importing {
 
 impl Data {
     /// Replaces the set of importing slots, and logs it.
-    pub fn set_importing(&mut self, env: &Env, pauses: &Pauses, slots: SlotSet) {
+    pub(crate) fn set_importing(&mut self, env: &Env, pauses: &Pauses, slots: SlotSet) {
         self.importing.slots = Some(slots).filter(|slots| !slots.is_empty());
         self.importing.note_at_ms = (env.id == 0).then_some(0);
         self.note_importing(env, pauses);
@@ -60,7 +60,7 @@ impl Data {
     }
 
     /// Returns the number of keys in a database, excluding those being imported.
-    pub fn visible_keys(&self, db: usize) -> usize {
+    pub(crate) fn visible_keys(&self, db: usize) -> usize {
         let keyspace = &self.keyspace;
         let hidden = self.importing.slots.iter().flat_map(SlotSet::ranges);
         keyspace.len(db) - hidden.map(|slots| keyspace.count_in_slots(db, slots)).sum::<usize>()
@@ -68,7 +68,7 @@ impl Data {
 
     /// Picks a key for RANDOMKEY. If the first pick is hidden, takes a key from a random visible slot or those after
     /// it.
-    pub fn random_visible_key(&mut self, env: &Env, db: usize) -> Option<Vec<u8>> {
+    pub(crate) fn random_visible_key(&mut self, env: &Env, db: usize) -> Option<Vec<u8>> {
         let key = self.keyspace.random_key(db, env.now_ms)?.to_vec();
         if !self.importing.hides(&key) {
             return Some(key);

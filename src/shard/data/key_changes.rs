@@ -11,7 +11,7 @@ use crate::tracking::Place;
 use crate::transaction::checkout::CheckOut;
 
 /// The client whose command made a change: its shard and its socket there.
-pub type Author = (ExecutorId, SocketId);
+pub(crate) type Author = (ExecutorId, SocketId);
 
 impl Shard {
     /// Returns whether any key-change hook is active.

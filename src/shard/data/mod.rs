@@ -4,15 +4,15 @@
 //! - A command touches only this shard's keys and the keys checked out for it.
 //! - A command's changes are in the log when it returns.
 
-pub mod background;
-pub mod eviction;
-pub mod fsync_gate;
+pub(super) mod background;
+pub(super) mod eviction;
+pub(super) mod fsync_gate;
 mod importing;
-pub mod key_changes;
-pub mod loading;
-pub mod own_expiries;
+pub(super) mod key_changes;
+pub(crate) mod loading;
+pub(super) mod own_expiries;
 mod slots;
-pub mod snapshot;
+pub(crate) mod snapshot;
 mod write_log;
 
 use std::ops::Range;
@@ -20,7 +20,7 @@ use std::ops::Range;
 use tracing::error;
 
 use importing::Importing;
-pub use slots::MovedData;
+pub(super) use slots::MovedData;
 
 use super::Env;
 use super::clients::pauses::Pauses;
@@ -37,7 +37,7 @@ use crate::resp::{Args, Out, Proto, Writer};
 use crate::slots::SlotSet;
 use crate::types::{Encodings, hash, list, set, stream, zset};
 
-pub struct Data {
+pub(super) struct Data {
     keyspace: Keyspace,
     /// Entries borrowed from other shards while commands that name them run here.
     borrowed: Option<Box<Keyspace>>,
@@ -73,7 +73,7 @@ pub struct Data {
 }
 
 impl Data {
-    pub fn new(slots: Range<u16>, config: &Config, seed: u64) -> Data {
+    pub(super) fn new(slots: Range<u16>, config: &Config, seed: u64) -> Data {
         Data {
             keyspace: Keyspace::new(slots, config.databases as usize, seed),
             borrowed: None,
@@ -99,7 +99,7 @@ impl Data {
         }
     }
 
-    pub fn configure(&mut self, config: &Config) {
+    pub(super) fn configure(&mut self, config: &Config) {
         self.policy = eviction::policy(config);
         self.encodings = encodings(config);
         self.compression = Compression::from_directive(config.rdbcompression);
@@ -163,7 +163,7 @@ impl Data {
 
     /// Lets a task change a database as a command's handler would, but without a reply or a log entry. Returns whether
     /// it changed data.
-    pub fn write_unlogged(&mut self, database: usize, now_ms: u64, write: impl FnOnce(&mut Ctx<'_>)) -> bool {
+    pub(super) fn write_unlogged(&mut self, database: usize, now_ms: u64, write: impl FnOnce(&mut Ctx<'_>)) -> bool {
         let mut out = Out::default();
         let keys = self.keyspace.view(database, now_ms, &self.policy);
         let mut ctx = Ctx::new(keys, Writer::new(&mut out, Proto::Resp2), self.max_bulk_bytes, &self.encodings);
@@ -174,7 +174,7 @@ impl Data {
     }
 
     /// Returns a view of a database's keys, including borrowed keys if `visiting`.
-    pub fn view(&mut self, database: usize, now_ms: u64, visiting: bool) -> KeyView<'_> {
+    pub(super) fn view(&mut self, database: usize, now_ms: u64, visiting: bool) -> KeyView<'_> {
         let keys = self.keyspace.view(database, now_ms, &self.policy);
         match &mut self.borrowed {
             Some(borrowed) if visiting => keys.with_borrowed(borrowed),
@@ -183,72 +183,72 @@ impl Data {
     }
 
     /// Returns the keyspace that holds entries checked out from other shards.
-    pub fn borrowed(&mut self) -> &mut Keyspace {
+    pub(super) fn borrowed(&mut self) -> &mut Keyspace {
         self.borrowed.get_or_insert_with(|| Box::new(self.keyspace.new_for_borrowed()))
     }
 
     /// Returns the keyspace that holds a slot's keys here: the shard's own, or the borrowed one.
-    pub fn keyspace_with(&mut self, slot: u16) -> &mut Keyspace {
+    pub(super) fn keyspace_with(&mut self, slot: u16) -> &mut Keyspace {
         if self.keyspace.slots().contains(slot) { &mut self.keyspace } else { self.borrowed() }
     }
 
     /// Takes the change records of borrowed keys, if there are any.
-    pub fn take_borrowed_changes(&mut self) -> Option<Changes> {
+    pub(super) fn take_borrowed_changes(&mut self) -> Option<Changes> {
         self.borrowed.as_mut().filter(|borrowed| !borrowed.changes.is_empty()).map(|borrowed| borrowed.changes.take())
     }
 
     /// Adds hits and misses on borrowed keys to this shard's statistics.
-    pub fn absorb_borrowed_stats(&mut self) {
+    pub(super) fn absorb_borrowed_stats(&mut self) {
         if let Some(borrowed) = &mut self.borrowed {
             self.keyspace.absorb_stats(borrowed);
         }
     }
 
-    pub fn is_loading(&self) -> bool {
+    pub(super) fn is_loading(&self) -> bool {
         self.load.is_some()
     }
 
     /// Returns the number of keys in all databases.
-    pub fn key_count(&self) -> usize {
+    pub(super) fn key_count(&self) -> usize {
         (0..self.keyspace.databases()).map(|database| self.keyspace.len(database)).sum()
     }
 
     /// Returns the number of changes to the data since start-up.
-    pub fn changes(&self) -> u64 {
+    pub(super) fn changes(&self) -> u64 {
         self.changes
     }
 
     /// Counts changes that were made outside [`Data::run`].
-    pub fn add_changes(&mut self, changes: u64) {
+    pub(super) fn add_changes(&mut self, changes: u64) {
         self.changes += changes;
     }
 
     /// Returns whether a script called the running command.
     #[inline]
-    pub fn in_script(&self) -> bool {
+    pub(super) fn in_script(&self) -> bool {
         self.in_script
     }
 
     #[inline]
-    pub fn set_in_script(&mut self, in_script: bool) {
+    pub(super) fn set_in_script(&mut self, in_script: bool) {
         self.in_script = in_script;
     }
 
     /// Sets whether writes stay out of the log, as after `redis.set_repl(redis.REPL_NONE)`.
     #[inline]
-    pub fn set_unlogged(&mut self, is_unlogged: bool) {
+    pub(super) fn set_unlogged(&mut self, is_unlogged: bool) {
         self.is_unlogged = is_unlogged;
     }
 
     /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
     /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
-    pub fn reset_expiry_mode(&mut self, env: &Env, pauses: &Pauses) {
+    pub(super) fn reset_expiry_mode(&mut self, env: &Env, pauses: &Pauses) {
         let stays = env.role.is_replica() || pauses.is_paused();
         self.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
     }
 
     /// Returns the state that a new shard must copy.
-    pub fn settings(&self) -> Settings {
+    pub(super) fn settings(&self) -> Settings {
         Settings {
             logs_for_stream: self.logs_for_stream,
             logs_for_export: self.logs_for_export,
@@ -258,7 +258,7 @@ impl Data {
         }
     }
 
-    pub fn apply_settings(&mut self, settings: Settings) {
+    pub(super) fn apply_settings(&mut self, settings: Settings) {
         self.log_for_stream(settings.logs_for_stream);
         self.log_for_export(settings.logs_for_export);
         self.snapshots.aborted = settings.aborted_snapshot;
@@ -270,78 +270,78 @@ impl Data {
 /// Access to the sub-parts.
 impl Data {
     #[inline]
-    pub fn keyspace(&self) -> &Keyspace {
+    pub(super) fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
 
     #[inline]
-    pub fn keyspace_mut(&mut self) -> &mut Keyspace {
+    pub(super) fn keyspace_mut(&mut self) -> &mut Keyspace {
         &mut self.keyspace
     }
 
     #[inline]
-    pub fn log(&self) -> &Log {
+    pub(super) fn log(&self) -> &Log {
         &self.log
     }
 
     #[inline]
-    pub fn log_mut(&mut self) -> &mut Log {
+    pub(super) fn log_mut(&mut self) -> &mut Log {
         &mut self.log
     }
 
     #[inline]
-    pub fn blocking_mut(&mut self) -> &mut Blocking {
+    pub(super) fn blocking_mut(&mut self) -> &mut Blocking {
         &mut self.blocking
     }
 
     #[inline]
-    pub fn importing(&self) -> &Importing {
+    pub(super) fn importing(&self) -> &Importing {
         &self.importing
     }
 
     #[inline]
-    pub fn snapshots(&self) -> &snapshot::Snapshots {
+    pub(super) fn snapshots(&self) -> &snapshot::Snapshots {
         &self.snapshots
     }
 
     #[inline]
-    pub fn snapshots_mut(&mut self) -> &mut snapshot::Snapshots {
+    pub(super) fn snapshots_mut(&mut self) -> &mut snapshot::Snapshots {
         &mut self.snapshots
     }
 
     #[inline]
-    pub fn unsaved(&self) -> &fsync_gate::Unsaved {
+    pub(super) fn unsaved(&self) -> &fsync_gate::Unsaved {
         &self.unsaved
     }
 
     #[inline]
-    pub fn unsaved_mut(&mut self) -> &mut fsync_gate::Unsaved {
+    pub(super) fn unsaved_mut(&mut self) -> &mut fsync_gate::Unsaved {
         &mut self.unsaved
     }
 
     #[inline]
-    pub fn own_expiries(&self) -> &own_expiries::OwnExpiries {
+    pub(super) fn own_expiries(&self) -> &own_expiries::OwnExpiries {
         &self.own_expiries
     }
 
     #[inline]
-    pub fn own_expiries_mut(&mut self) -> &mut own_expiries::OwnExpiries {
+    pub(super) fn own_expiries_mut(&mut self) -> &mut own_expiries::OwnExpiries {
         &mut self.own_expiries
     }
 
     #[inline]
-    pub fn upkeep(&self) -> &background::Upkeep {
+    pub(super) fn upkeep(&self) -> &background::Upkeep {
         &self.upkeep
     }
 
     #[inline]
-    pub fn upkeep_mut(&mut self) -> &mut background::Upkeep {
+    pub(super) fn upkeep_mut(&mut self) -> &mut background::Upkeep {
         &mut self.upkeep
     }
 }
 
 /// The state of [`Data`] that is identical on every shard. A shard that joins a running node starts with a copy.
-pub struct Settings {
+pub(super) struct Settings {
     logs_for_stream: bool,
     logs_for_export: bool,
     aborted_snapshot: Option<u64>,

@@ -21,10 +21,10 @@ use crate::transaction::locks::Mode;
 use crate::transaction::waiters::KeyId;
 
 /// Keys that moved to another shard, with their deadlines.
-pub type MovedExpiries = Vec<(KeyId, u64)>;
+pub(crate) type MovedExpiries = Vec<(KeyId, u64)>;
 
 #[derive(Default)]
-pub struct OwnExpiries {
+pub(crate) struct OwnExpiries {
     times: BTreeMap<KeyId, u64>,
     by_time: BTreeSet<(u64, KeyId)>,
     /// Deadline updates not yet sent to the shards that own the keys.
@@ -32,16 +32,16 @@ pub struct OwnExpiries {
 }
 
 impl OwnExpiries {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.times.len()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = OwnExpiries::default();
     }
 
     /// Sets the deadline of a key that this shard owns, or forgets the key.
-    pub fn note(&mut self, name: KeyId, at_ms: Option<u64>) {
+    pub(crate) fn note(&mut self, name: KeyId, at_ms: Option<u64>) {
         if let Some(before) = self.times.remove(&name) {
             self.by_time.remove(&(before, name));
         }
@@ -53,7 +53,7 @@ impl OwnExpiries {
 
     /// Updates the keys after databases were flushed or swapped. `place` maps each database to its new index, or to
     /// `None` if it was flushed.
-    pub fn move_databases(&mut self, place: impl Fn(usize) -> Option<usize>) {
+    pub(crate) fn move_databases(&mut self, place: impl Fn(usize) -> Option<usize>) {
         self.by_time.clear();
         for (name, at_ms) in std::mem::take(&mut self.times) {
             if let Some(db) = place(name.db) {
@@ -63,25 +63,25 @@ impl OwnExpiries {
     }
 
     /// Returns the keys in these slots, with their deadlines.
-    pub fn in_slots(&self, slots: &Range<u16>) -> impl Iterator<Item = (KeyId, u64)> {
+    pub(crate) fn in_slots(&self, slots: &Range<u16>) -> impl Iterator<Item = (KeyId, u64)> {
         let first = |slot| KeyId { slot, db: 0, hash: 0 };
         self.times.range(first(slots.start)..first(slots.end)).map(|(name, at_ms)| (*name, *at_ms))
     }
 
     /// Removes and returns the keys in these slots.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedExpiries {
+    pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> MovedExpiries {
         let taken: MovedExpiries = self.in_slots(slots).collect();
         taken.iter().for_each(|(name, _)| self.note(*name, None));
         taken
     }
 
     /// Adds keys that moved here from another shard.
-    pub fn insert_moved(&mut self, keys: MovedExpiries) {
+    pub(crate) fn insert_moved(&mut self, keys: MovedExpiries) {
         keys.into_iter().for_each(|(name, at_ms)| self.note(name, Some(at_ms)));
     }
 
     /// Returns whether all deadline updates have been sent.
-    pub fn are_all_sent(&self) -> bool {
+    pub(crate) fn are_all_sent(&self) -> bool {
         self.unsent.is_empty()
     }
 
@@ -94,7 +94,7 @@ impl OwnExpiries {
 impl Data {
     /// Records the deadlines of the keys that a client has just written on this replica.
     #[cold]
-    pub fn note_own_expiries(&mut self, env: &Env, call: &Call, args: &Args<'_>) {
+    pub(crate) fn note_own_expiries(&mut self, env: &Env, call: &Call, args: &Args<'_>) {
         for_each_claim(env.commands.get(call.id), args, call.database, |db, key, changes| {
             if !changes || db >= self.keyspace.databases() {
                 return;

@@ -9,41 +9,41 @@ use crate::shard::pipeline::admission::Gates;
 use crate::slots::SlotSet;
 
 /// Keys with their databases.
-pub type Keys = Vec<(usize, Vec<u8>)>;
+pub(super) type Keys = Vec<(usize, Vec<u8>)>;
 
 /// The keys of slots in transit between two shards.
-pub struct MovedData {
+pub(crate) struct MovedData {
     keys: MovedKeys,
     expiries: MovedExpiries,
 }
 
 impl Data {
     /// Returns the slots that have keys.
-    pub fn used_slots(&self) -> SlotSet {
+    pub(crate) fn used_slots(&self) -> SlotSet {
         self.keyspace.slots().iter().filter(|slot| self.keyspace.has_keys_in(*slot)).collect()
     }
 
     /// Returns the transfers needed to move all of this shard's slots. Each of a replica's own expiries counts as one.
-    pub fn transfers(&self) -> usize {
+    pub(crate) fn transfers(&self) -> usize {
         self.keyspace.transfers() + self.own_expiries.len()
     }
 
     /// Returns the transfers needed to move these slots. Counting may stop above `limit`.
-    pub fn transfers_of(&self, slots: &Range<u16>, limit: usize) -> usize {
+    pub(crate) fn transfers_of(&self, slots: &Range<u16>, limit: usize) -> usize {
         self.keyspace.transfers_of(slots, limit) + self.own_expiries.in_slots(slots).take(limit + 1).count()
     }
 
     /// Extends the keyspace to these slots, so that it can receive their keys.
-    pub fn add_slots(&mut self, slots: &SlotSet) {
+    pub(crate) fn add_slots(&mut self, slots: &SlotSet) {
         self.keyspace.set_slots(self.keyspace.slots().union(slots));
     }
 
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedData {
+    pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> MovedData {
         MovedData { keys: self.keyspace.take_slots(slots), expiries: self.own_expiries.take_slots(slots) }
     }
 
     /// Inserts keys from another shard, and returns their number.
-    pub fn insert_moved(&mut self, moved: MovedData) -> usize {
+    pub(crate) fn insert_moved(&mut self, moved: MovedData) -> usize {
         let before = self.key_count();
         self.keyspace.attach_slots(moved.keys);
         self.own_expiries.insert_moved(moved.expiries);
@@ -51,7 +51,7 @@ impl Data {
     }
 
     /// Removes up to `limit` keys of a slot, from all databases.
-    pub fn remove_from_slot(&mut self, slot: u16, limit: usize, now_ms: u64) -> Keys {
+    pub(crate) fn remove_from_slot(&mut self, slot: u16, limit: usize, now_ms: u64) -> Keys {
         let (space, mut keys) = (&self.keyspace, Keys::new());
         for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
             space.keys_in_slot(db, slot, limit - keys.len(), |key| keys.push((db, key.to_vec())));
@@ -64,7 +64,7 @@ impl Data {
     }
 
     /// Logs one DEL for each key.
-    pub fn log_deletions(&mut self, gates: Gates, keys: &Keys) {
+    pub(crate) fn log_deletions(&mut self, gates: Gates, keys: &Keys) {
         if self.log.is_on() && !keys.is_empty() {
             for (db, key) in keys {
                 self.log.enter(1, |batch| batch.words(*db, &[b"DEL".as_slice(), key]));

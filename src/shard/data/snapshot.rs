@@ -33,7 +33,7 @@ use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
 use crate::snapshot::{Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
-pub const CREDIT_BYTES: usize = 1 << 20;
+pub(crate) const CREDIT_BYTES: usize = 1 << 20;
 
 /// Record bytes serialised per turn: some tens of microseconds of work.
 const TURN_BYTES: usize = 16 << 10;
@@ -81,7 +81,7 @@ impl Sending {
             Some(encoder) => encoder.encode(&Contents { db: db as u16, slots, records }, &bytes),
         };
         self.unacknowledged += data.len();
-        Chunk { db, records, open, data: Bytes::from(data), ..empty(self.id, shard) }
+        Chunk { db, open, data: Bytes::from(data), ..empty(self.id, shard) }
     }
 
     /// Adds the snapshot's progress since the last call to the counters.
@@ -95,7 +95,7 @@ impl Sending {
 
 /// Per-shard snapshot state.
 #[derive(Default)]
-pub struct Snapshots {
+pub(crate) struct Snapshots {
     sending: Option<Sending>,
     /// Snapshots with ids up to this one are aborted.
     pub(super) aborted: Option<u64>,
@@ -104,12 +104,12 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.sending.is_some()
     }
 
     /// Returns `bytes` of credit to a snapshot after the consumer has processed them.
-    pub fn grant(&mut self, id: u64, bytes: usize, now_ms: u64) {
+    pub(crate) fn grant(&mut self, id: u64, bytes: usize, now_ms: u64) {
         let Some(sending) = self.sending.as_mut().filter(|sending| sending.id == id) else {
             return; // already complete, or aborted
         };
@@ -124,7 +124,7 @@ impl Snapshots {
     }
 
     /// Returns how long the last complete snapshot took.
-    pub fn last_took_s(&self) -> Option<u64> {
+    pub(crate) fn last_took_s(&self) -> Option<u64> {
         self.last_took_ms.map(|ms| ms / 1000)
     }
 }
@@ -156,7 +156,7 @@ async fn send(core: Rc<Core<Shard>>, id: u64) {
 
 impl Data {
     /// Starts sending a snapshot of the data as of this moment (the cut). The caller holds all locks.
-    pub fn begin_snapshot(&mut self, env: &Env, counters: &mut Counters, id: u64, format: SnapshotFormat) {
+    pub(crate) fn begin_snapshot(&mut self, env: &Env, counters: &mut Counters, id: u64, format: SnapshotFormat) {
         let Some((core, tasks)) = env.executor() else {
             return; // the executor is stopping
         };
@@ -183,7 +183,7 @@ impl Data {
     }
 
     /// Aborts a snapshot, whether or not it has started.
-    pub fn abort_snapshot(&mut self, env: &Env, counters: &mut Counters, id: u64) {
+    pub(crate) fn abort_snapshot(&mut self, env: &Env, counters: &mut Counters, id: u64) {
         self.snapshots.aborted = self.snapshots.aborted.max(Some(id));
         if self.snapshots.sending.as_ref().is_some_and(|sending| sending.id <= id) {
             self.end_snapshot(env, counters);
@@ -243,7 +243,13 @@ impl Data {
 
     /// Throttles writers, or abandons the snapshot, if its queue is too long. Runs at the end of each tick during a
     /// snapshot.
-    pub fn check_snapshot_backlog(&mut self, env: &Env, gates: &mut Gates, counters: &mut Counters, io: &mut ShardIo) {
+    pub(crate) fn check_snapshot_backlog(
+        &mut self,
+        env: &Env,
+        gates: &mut Gates,
+        counters: &mut Counters,
+        io: &mut ShardIo,
+    ) {
         if !self.keyspace.snapshot_backlogged() {
             return;
         }
@@ -264,7 +270,7 @@ impl Data {
     }
 
     /// Returns the progress of the running snapshot.
-    pub fn snapshot_info(&self, now_ms: u64) -> Option<SnapshotInfo> {
+    pub(crate) fn snapshot_info(&self, now_ms: u64) -> Option<SnapshotInfo> {
         let sending = self.snapshots.sending.as_ref()?;
         let running_s = now_ms.saturating_sub(sending.started_ms) / 1000;
         Some(SnapshotInfo { running_s, keys_written: self.keyspace.snapshot_stats().keys, keys: sending.keys })
@@ -294,5 +300,5 @@ fn post_chunk(io: &mut ShardIo, chunk: Chunk) {
 }
 
 fn empty(id: u64, shard: usize) -> Chunk {
-    Chunk { id, shard, db: 0, records: 0, open: false, data: Bytes::new(), last: false }
+    Chunk { id, shard, db: 0, open: false, data: Bytes::new(), last: false }
 }

@@ -37,7 +37,7 @@ impl Data {
 
     /// Directs further log entries into `block`. Pending removals are logged first, outside the block: a block is
     /// ordered by its end, possibly ticks later, and a late removal would make replicas lose a newer value of the key.
-    pub fn begin_block(&mut self, block: LogBlock) {
+    pub(crate) fn begin_block(&mut self, block: LogBlock) {
         if self.log.is_on() {
             self.log_removals();
         }
@@ -45,7 +45,7 @@ impl Data {
     }
 
     /// Returns whether every write is in a numbered batch, or is held until a cut is over.
-    pub fn is_log_closed(&self) -> bool {
+    pub(crate) fn is_log_closed(&self) -> bool {
         let borrowed = self.borrowed.as_ref().map(|borrowed| &borrowed.removals);
         let has_removals =
             std::iter::once(&self.keyspace.removals).chain(borrowed).any(|removals| !removals.is_empty());
@@ -53,13 +53,13 @@ impl Data {
     }
 
     /// Sets whether a slot migration needs the log.
-    pub fn log_for_export(&mut self, on: bool) {
+    pub(crate) fn log_for_export(&mut self, on: bool) {
         self.logs_for_export = on;
         self.log_for_stream(self.logs_for_stream);
     }
 
     /// Sets whether replicas or files need the log.
-    pub fn log_for_stream(&mut self, on: bool) {
+    pub(crate) fn log_for_stream(&mut self, on: bool) {
         self.logs_for_stream = on;
         let on = on || self.logs_for_export;
         self.log.set_enabled(on);
@@ -67,7 +67,7 @@ impl Data {
     }
 
     /// Logs a keyless command on behalf of a client of this shard.
-    pub fn log_command(&mut self, gates: Gates, database: usize, args: &Args<'_>) {
+    pub(crate) fn log_command(&mut self, gates: Gates, database: usize, args: &Args<'_>) {
         if self.log.is_on() && !self.is_unlogged {
             // Log removals first: after a SWAPDB they would refer to another database.
             self.log_removals();
@@ -77,12 +77,12 @@ impl Data {
     }
 
     /// Logs a command that a task has executed.
-    pub fn log_call(&mut self, gates: Gates, clients: &mut ClientTable, call: &TaskCall) {
+    pub(crate) fn log_call(&mut self, gates: Gates, clients: &mut ClientTable, call: &TaskCall) {
         self.log_for_call(clients, call, |data| data.log_command(gates, call.database, &call.args()));
     }
 
     /// Runs `enter` to log what a task propagates, as part of the enclosing block or script if there is one.
-    pub fn log_for_call(&mut self, clients: &mut ClientTable, call: &TaskCall, enter: impl FnOnce(&mut Data)) {
+    pub(crate) fn log_for_call(&mut self, clients: &mut ClientTable, call: &TaskCall, enter: impl FnOnce(&mut Data)) {
         if !self.log.is_on() {
             return;
         }
@@ -99,7 +99,7 @@ impl Data {
     }
 
     /// Logs a note about slots, for replicas and the append-only file.
-    pub fn log_slot_note(&mut self, note: Note, slots: &SlotSet) {
+    pub(crate) fn log_slot_note(&mut self, note: Note, slots: &SlotSet) {
         if self.log.is_on() {
             self.log.enter(1, |batch| batch.words(0, &[b"PING", note.message(slots).as_bytes()]));
         }
@@ -121,7 +121,7 @@ impl Data {
     }
 
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
-    pub fn is_log_behind(&self, env: &Env, gates: &mut Gates) -> bool {
+    pub(crate) fn is_log_behind(&self, env: &Env, gates: &mut Gates) -> bool {
         if gates.log_backpressure {
             gates.log_backpressure =
                 env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers(env.now_ms);
@@ -143,7 +143,7 @@ impl Shard {
     /// Posts the invalidations and closes the log batch. Must run before anything else that reveals a write leaves this
     /// shard.
     #[inline]
-    pub fn close_log(&mut self, io: &mut ShardIo) {
+    pub(crate) fn close_log(&mut self, io: &mut ShardIo) {
         self.invalidator().post(io);
         if self.data.log.is_on() {
             self.data.send_log(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);

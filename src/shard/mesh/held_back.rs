@@ -19,7 +19,7 @@ use crate::runtime::{ExecutorId, SocketId};
 use crate::session::batch::{Batch, Request};
 
 #[derive(Default)]
-pub struct HeldBack {
+pub(crate) struct HeldBack {
     /// One queue per shard with waiting batches, in round-robin order.
     queues: VecDeque<Queue>,
     /// An empty queue, kept to reuse its allocation.
@@ -27,7 +27,7 @@ pub struct HeldBack {
 }
 
 /// The waiting batches from one shard.
-pub struct Queue {
+pub(crate) struct Queue {
     pub from: ExecutorId,
     batches: VecDeque<Box<Batch>>,
     /// Number of light batches in the queue.
@@ -37,29 +37,29 @@ pub struct Queue {
 }
 
 impl Queue {
-    pub fn has_light(&self) -> bool {
+    pub(crate) fn has_light(&self) -> bool {
         self.light > 0
     }
 
-    pub fn waits_only_for_slices(&self) -> bool {
+    pub(crate) fn waits_only_for_slices(&self) -> bool {
         !self.has_light() && !self.has_remainder
     }
 }
 
 impl HeldBack {
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queues.iter().map(|queue| queue.batches.len()).sum()
     }
 
     /// Queues an arriving batch, or returns it if it can run at once. `is_free` means that only ordering
     /// could prevent it from running.
     #[inline]
-    pub fn arrive(&mut self, from: ExecutorId, batch: Box<Batch>, is_free: bool) -> Option<Box<Batch>> {
+    pub(crate) fn arrive(&mut self, from: ExecutorId, batch: Box<Batch>, is_free: bool) -> Option<Box<Batch>> {
         let is_in_the_way = |queue: &Queue| queue.from == from && (queue.has_light() || batch.is_heavy());
         if is_free && !self.queues.iter().any(is_in_the_way) {
             return Some(batch);
@@ -68,12 +68,12 @@ impl HeldBack {
         None
     }
 
-    pub fn queues(&self) -> impl Iterator<Item = &Queue> {
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &Queue> {
         self.queues.iter()
     }
 
     /// Takes the oldest batch of the next queue that `may` accepts, and moves that queue to the back.
-    pub fn take_next(&mut self, may: impl Fn(&Queue) -> bool) -> Option<(ExecutorId, Box<Batch>)> {
+    pub(crate) fn take_next(&mut self, may: impl Fn(&Queue) -> bool) -> Option<(ExecutorId, Box<Batch>)> {
         let next = self.queues.iter().position(may)?;
         let mut queue = self.queues.remove(next)?;
         let (from, batch) = (queue.from, queue.batches.pop_front()?);
@@ -88,7 +88,7 @@ impl HeldBack {
     }
 
     /// Requeues the remainder of a partly run batch, ahead of later arrivals.
-    pub fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
+    pub(crate) fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
         let queue = self.queue_for(from, &rest);
         // A batch interrupted by the end of a slice keeps its first responses.
         queue.has_remainder |= rest.responses.is_empty();
@@ -116,34 +116,34 @@ impl HeldBack {
 /// Thousands of commands can be in flight before the first reply reveals how large the replies are, and all of those
 /// would pile up.
 #[derive(Default)]
-pub struct Unread {
+pub(crate) struct Unread {
     clients: HashMap<(ExecutorId, SocketId), Box<Batch>>,
 }
 
 impl Unread {
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.clients.is_empty()
     }
 
     /// Returns the batches that wait for their clients to read.
-    pub fn batches(&self) -> impl Iterator<Item = &Batch> {
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &Batch> {
         self.clients.values().map(|batch| &**batch)
     }
 
     /// Starts holding back this client's commands.
-    pub fn begin(&mut self, client: (ExecutorId, SocketId)) {
+    pub(crate) fn begin(&mut self, client: (ExecutorId, SocketId)) {
         self.clients.entry(client).or_default();
     }
 
     /// Holds a command back if its client is not reading. Returns whether it did.
-    pub fn try_hold(&mut self, from: ExecutorId, request: &Request, args: &Args<'_>) -> bool {
+    pub(crate) fn try_hold(&mut self, from: ExecutorId, request: &Request, args: &Args<'_>) -> bool {
         let waiting = self.clients.get_mut(&(from, request.origin.socket));
         waiting.map(|batch| batch.push(request.origin, request.command, args, request.slot)).is_some()
     }
 
     /// Stops holding back a client that has resumed reading or disconnected. Returns its held commands, if any.
-    pub fn end(&mut self, client: (ExecutorId, SocketId)) -> Option<Box<Batch>> {
+    pub(crate) fn end(&mut self, client: (ExecutorId, SocketId)) -> Option<Box<Batch>> {
         self.clients.remove(&client).filter(|batch| !batch.requests.is_empty())
     }
 }

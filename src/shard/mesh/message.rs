@@ -39,10 +39,10 @@ use crate::transaction::waiters::{KeyId, Waiter};
 use crate::transaction::watch::Watched;
 
 /// A closure that a task runs on another shard.
-pub type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo) + Send>;
+pub(crate) type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo) + Send>;
 
 /// A message from one executor to another.
-pub enum Message {
+pub(crate) enum Message {
     /// Execute these commands, and send the batch back.
     Requests(Box<Batch>),
     /// The batch with its replies.
@@ -94,28 +94,28 @@ pub enum Message {
 const _: () = assert!(size_of::<Message>() <= 32);
 
 /// Sends a request or a report to the control executor.
-pub fn send_to_control(io: &mut ShardIo, request: ControlRequest) {
+pub(crate) fn send_to_control(io: &mut ShardIo, request: ControlRequest) {
     io.post(CONTROL, Message::Control(Box::new(request)));
 }
 
 /// Sends a notice to another shard. [`Shard::notify`] also accepts this shard.
-pub fn post_notice(io: &mut ShardIo, to: ExecutorId, notice: Notice) {
+pub(crate) fn post_notice(io: &mut ShardIo, to: ExecutorId, notice: Notice) {
     io.post(to, Message::Notice(Box::new(notice)));
 }
 
 /// Sends a notice to every shard except this one.
-pub fn post_notice_to_others(env: &Env, io: &mut ShardIo, notice: impl Fn() -> Notice) {
+pub(crate) fn post_notice_to_others(env: &Env, io: &mut ShardIo, notice: impl Fn() -> Notice) {
     (0..env.shards()).filter(|shard| *shard != env.id).for_each(|shard| post_notice(io, shard, notice()));
 }
 
 impl Message {
-    pub fn order(order: Order) -> Message {
+    pub(crate) fn order(order: Order) -> Message {
         Message::Order(Box::new(order))
     }
 }
 
 /// A one-way notification between shards. Sockets and transactions are the sender's unless stated otherwise.
-pub enum Notice {
+pub(crate) enum Notice {
     /// Cancels a transaction's lock request, if it is still waiting.
     CancelCheckOut {
         transaction: usize,
@@ -177,7 +177,7 @@ pub enum Notice {
 }
 
 /// A connection in transit from a shard to the control executor. It has no receive or send in flight.
-pub struct Handover {
+pub(crate) struct Handover {
     pub connection: Detached,
     pub ends: Endpoints,
     pub client_id: u64,
@@ -196,7 +196,7 @@ pub struct Handover {
 }
 
 /// A freshly accepted connection.
-pub struct Arrival {
+pub(crate) struct Arrival {
     pub fd: OwnedFd,
     pub ends: Endpoints,
     /// The token of the listener that accepted it.

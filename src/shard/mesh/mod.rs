@@ -15,8 +15,8 @@
 //! `batches/` carries commands and their replies, `held_back.rs` queues those that cannot run yet, and
 //! `backpressure.rs` slows their senders. `tasks/` runs commands that query several shards.
 
-pub mod backpressure;
-pub mod batches;
-pub mod held_back;
-pub mod message;
-pub mod tasks;
+pub(crate) mod backpressure;
+pub(crate) mod batches;
+pub(crate) mod held_back;
+pub(crate) mod message;
+pub(crate) mod tasks;

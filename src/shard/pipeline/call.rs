@@ -33,7 +33,7 @@ pub(in crate::shard) struct Call {
 impl Call {
     /// Creates a non-blocking call on this shard's keys, in the client's selected database.
     #[inline]
-    pub fn of(client: &Client, id: CommandId, handler: DataHandler, touches: bool) -> Call {
+    pub(crate) fn of(client: &Client, id: CommandId, handler: DataHandler, touches: bool) -> Call {
         Call {
             id,
             handler,
@@ -52,7 +52,7 @@ impl Call {
     /// Builds the call for a batched request. Returns `None` if it is not a data command, which never happens in a
     /// batch.
     #[inline]
-    pub fn of_request(commands: &Commands, request: &Request, visiting: bool) -> Option<Call> {
+    pub(crate) fn of_request(commands: &Commands, request: &Request, visiting: bool) -> Option<Call> {
         let Handler::Data(handler) = commands.get(request.command).handler else { return None };
         let Origin { database, proto, touches, tracks, from_primary: applied, routing, .. } = request.origin;
         Some(Call {
@@ -75,7 +75,7 @@ pub(in crate::shard) type DataHandler = fn(&mut Ctx<'_>, &Args<'_>) -> Outcome;
 
 /// How a command is routed to a shard.
 #[derive(Clone, Copy, Debug)]
-pub enum Route {
+pub(crate) enum Route {
     /// No keys: any shard can run it.
     Keyless,
     /// A single key, at this argument index.
@@ -88,7 +88,7 @@ pub enum Route {
 
 impl Route {
     /// Returns the route of every command, indexed by id.
-    pub fn table(commands: &Commands) -> Vec<Route> {
+    pub(crate) fn table(commands: &Commands) -> Vec<Route> {
         (0..commands.count()).map(|id| Route::of(commands.get(CommandId(id as u16)))).collect()
     }
 

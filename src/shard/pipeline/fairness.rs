@@ -26,7 +26,7 @@ use crate::shard::{Shard, ShardIo};
 const HEAVY_FOR_EQUAL_TIME: u64 = 4;
 
 #[derive(Default)]
-pub struct Fairness {
+pub(crate) struct Fairness {
     run_queue: VecDeque<SocketId>,
     /// Time that the client at the head of the run queue has used of its turn.
     turn_ns: u64,
@@ -48,7 +48,7 @@ pub struct Fairness {
 }
 
 impl Fairness {
-    pub fn begin_tick(&mut self, now_ms: u64, has_heavy_work: bool) {
+    pub(crate) fn begin_tick(&mut self, now_ms: u64, has_heavy_work: bool) {
         // Work can also leave the queues outside a slice.
         self.waiting_since = self.waiting_since.filter(|_| has_heavy_work);
         if std::mem::take(&mut self.has_served_light) {
@@ -63,28 +63,28 @@ impl Fairness {
     }
 
     #[inline]
-    pub fn note_light_client(&mut self) {
+    pub(crate) fn note_light_client(&mut self) {
         self.has_served_light = true;
     }
 
-    pub fn charge(&mut self, nanoseconds: u64) {
+    pub(crate) fn charge(&mut self, nanoseconds: u64) {
         self.slice_ns = self.slice_ns.saturating_sub(nanoseconds);
     }
 
-    pub fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.run_queue.is_empty()
     }
 
     /// Returns whether this client runs first in the next slice.
     #[inline]
-    pub fn is_next(&self, socket: SocketId) -> bool {
+    pub(crate) fn is_next(&self, socket: SocketId) -> bool {
         self.run_queue.front() == Some(&socket)
     }
 
     /// Returns whether this client's replies are held to be sent with those of other heavy clients. A peer with several
     /// connections would otherwise be woken for each, which costs the sender a fifth of a slice.
     #[inline]
-    pub fn gathers_replies(&self, client: &Client) -> bool {
+    pub(crate) fn gathers_replies(&self, client: &Client) -> bool {
         self.gathers_replies && client.is_heavy()
     }
 
@@ -112,17 +112,17 @@ impl Fairness {
     }
 
     /// Returns the deadline, in clock ticks, for heavy work that starts with the current command.
-    pub fn slice_end(&self, metrics: &Metrics) -> u64 {
+    pub(crate) fn slice_end(&self, metrics: &Metrics) -> u64 {
         metrics.ticks_from_command(self.slice_ns)
     }
 
     #[inline]
-    pub fn has_slice_left(&self) -> bool {
+    pub(crate) fn has_slice_left(&self) -> bool {
         self.slice_ns > 0
     }
 
     /// Makes a client wait for a slice. The client whose turn it is keeps its place.
-    pub fn enqueue(&mut self, client: &mut Client) {
+    pub(crate) fn enqueue(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::SLICE);
         if !self.is_next(client.socket) {
             self.run_queue.push_back(client.socket);
@@ -130,7 +130,7 @@ impl Fairness {
     }
 
     /// Removes a client that is about to leave this shard from the run queue.
-    pub fn dequeue(&mut self, client: &mut Client) {
+    pub(crate) fn dequeue(&mut self, client: &mut Client) {
         if client.paused_by.has(PauseReason::SLICE) {
             client.paused_by.remove(PauseReason::SLICE);
             if self.is_next(client.socket) {

@@ -16,7 +16,7 @@ use crate::shard::Env;
 use crate::slots;
 
 /// Commands parsed at once: enough to overlap the misses, few enough that their cache lines stay in L1.
-pub const COMMANDS: usize = 16;
+pub(crate) const COMMANDS: usize = 16;
 
 /// One command that was parsed ahead.
 #[derive(Default)]
@@ -30,7 +30,7 @@ struct Ahead {
 
 /// Facts about a command that lookahead has already computed.
 #[derive(Clone, Copy, Default)]
-pub struct Known {
+pub(crate) struct Known {
     /// The command matching its name. The arity is not checked yet.
     pub command: Option<CommandId>,
     /// The slot of its key, if it has exactly one.
@@ -40,7 +40,7 @@ pub struct Known {
 }
 
 #[derive(Default)]
-pub struct Lookahead {
+pub(crate) struct Lookahead {
     commands: [Ahead; COMMANDS],
     count: usize,
     hashes: Vec<KeyHash>,
@@ -82,23 +82,23 @@ impl Lookahead {
     }
 
     /// Returns the number of parsed commands.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
     /// Returns the arguments of a command parsed from `bytes`, and its precomputed facts.
-    pub fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> (Args<'a>, Known) {
+    pub(crate) fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> (Args<'a>, Known) {
         let ahead = &self.commands[index];
         (ahead.parser.args(&bytes[ahead.start..]), ahead.known)
     }
 
     /// Returns the offset at which a command ends.
-    pub fn end(&self, index: usize) -> usize {
+    pub(crate) fn end(&self, index: usize) -> usize {
         self.commands[index].end
     }
 
     /// Discards the parsed commands.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         for ahead in &mut self.commands[..self.count] {
             ahead.parser.reset();
         }

@@ -28,7 +28,7 @@ use crate::slots::slot_of;
 
 const SAMPLE_PERIOD_NANOSECONDS: i64 = SAMPLE_PERIOD_US as i64 * 1000;
 
-pub struct Metrics {
+pub(crate) struct Metrics {
     pub stats: ShardStats,
     /// Indexed by [`Kind`].
     logs: [CommandLog; Kind::COUNT],
@@ -55,7 +55,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub fn new(shared: &Shared, config: &Config, commands: usize) -> Metrics {
+    pub(crate) fn new(shared: &Shared, config: &Config, commands: usize) -> Metrics {
         let mut metrics = Metrics {
             stats: ShardStats::new(commands),
             logs: shared.next_log_ids.clone().map(|ids| CommandLog::new(ids, -1, 0)),
@@ -75,12 +75,12 @@ impl Metrics {
         metrics
     }
 
-    pub fn set_shards(&mut self, shards: usize) {
+    pub(crate) fn set_shards(&mut self, shards: usize) {
         self.sample_after_nanoseconds = (shards > 1).then_some(SAMPLE_PERIOD_NANOSECONDS);
         self.renew_budget();
     }
 
-    pub fn configure(&mut self, config: &Config) {
+    pub(crate) fn configure(&mut self, config: &Config) {
         for (kind, threshold, max_len) in [
             (Kind::Slow, config.slowlog_log_slower_than, config.slowlog_max_len),
             (Kind::LargeRequest, config.commandlog_request_larger_than, config.commandlog_large_request_max_len),
@@ -120,98 +120,98 @@ impl Metrics {
         periods.clamp(0, MAX_PERIODS_PER_SAMPLE.into()) as u32 * SAMPLE_PERIOD_US
     }
 
-    pub fn log(&mut self, kind: Kind) -> &mut CommandLog {
+    pub(crate) fn log(&mut self, kind: Kind) -> &mut CommandLog {
         &mut self.logs[kind as usize]
     }
 
-    pub fn hot_keys(&self) -> Option<&HotKeys> {
+    pub(crate) fn hot_keys(&self) -> Option<&HotKeys> {
         self.hot_keys.as_deref()
     }
 
-    pub fn set_hot_keys(&mut self, hot_keys: Option<HotKeys>) {
+    pub(crate) fn set_hot_keys(&mut self, hot_keys: Option<HotKeys>) {
         self.hot_keys = hot_keys.map(Box::new);
         self.update_threshold();
     }
 
     /// Stops tracking hot keys, keeping the results.
-    pub fn stop_hot_keys(&mut self) {
+    pub(crate) fn stop_hot_keys(&mut self) {
         if let Some(hot_keys) = &mut self.hot_keys {
             hot_keys.stop(read_times());
         }
         self.update_threshold();
     }
 
-    pub fn stop_overdue_hot_keys(&mut self, now_ms: u64) {
+    pub(crate) fn stop_overdue_hot_keys(&mut self, now_ms: u64) {
         if self.hot_keys().is_some_and(|hot_keys| hot_keys.is_overdue(now_ms)) {
             self.stop_hot_keys();
         }
     }
 
-    pub fn begin_tick(&mut self) {
+    pub(crate) fn begin_tick(&mut self) {
         self.tick_began = clock::ticks();
     }
 
-    pub fn end_tick(&mut self) {
+    pub(crate) fn end_tick(&mut self) {
         self.stats.counters.ticks += 1;
         self.stats.counters.tick_nanos += self.nanoseconds_since(self.tick_began);
     }
 
     #[inline]
-    pub fn begin_command(&mut self) {
+    pub(crate) fn begin_command(&mut self) {
         self.command_began = clock::ticks();
     }
 
     /// Returns when the running command began, in clock ticks.
     #[inline]
-    pub fn command_began(&self) -> u64 {
+    pub(crate) fn command_began(&self) -> u64 {
         self.command_began
     }
 
     /// Returns the time, in clock ticks, that lies `nanoseconds` after the start of the running command.
-    pub fn ticks_from_command(&self, nanoseconds: u64) -> u64 {
+    pub(crate) fn ticks_from_command(&self, nanoseconds: u64) -> u64 {
         self.command_began.saturating_add(self.rate.ticks(nanoseconds))
     }
 
     /// Returns the duration of the command that has just run, in nanoseconds. One clock reading ends a command and
     /// begins the next, so the duration includes parsing and routing.
     #[inline]
-    pub fn lap(&mut self) -> u64 {
+    pub(crate) fn lap(&mut self) -> u64 {
         self.lap_since(self.command_began)
     }
 
     /// Returns the nanoseconds since `ticks`, and starts timing the next command.
     #[inline]
-    pub fn lap_since(&mut self, ticks: u64) -> u64 {
+    pub(crate) fn lap_since(&mut self, ticks: u64) -> u64 {
         self.command_began = clock::ticks();
         self.rate.nanoseconds(ticks, self.command_began)
     }
 
     /// Returns the time since the last command.
-    pub fn idle_nanoseconds(&self) -> u64 {
+    pub(crate) fn idle_nanoseconds(&self) -> u64 {
         self.nanoseconds_since(self.command_began)
     }
 
     #[inline]
-    pub fn nanoseconds_since(&self, ticks: u64) -> u64 {
+    pub(crate) fn nanoseconds_since(&self, ticks: u64) -> u64 {
         self.rate.nanoseconds(ticks, clock::ticks())
     }
 
     /// Charges a command of this duration to the budget. If true, it must be passed to [`Metrics::observe`].
     #[inline]
-    pub fn observes(&mut self, nanoseconds: u64) -> bool {
+    pub(crate) fn observes(&mut self, nanoseconds: u64) -> bool {
         self.budget_nanoseconds = self.budget_nanoseconds.wrapping_sub_unsigned(nanoseconds);
         self.budget_nanoseconds <= 0
     }
 
     /// Counts a finished command, on its client's shard.
     #[inline]
-    pub fn record(&mut self, id: CommandId, response: &Response) {
+    pub(crate) fn record(&mut self, id: CommandId, response: &Response) {
         self.stats.record_call(id.index(), response.nanoseconds, response.result);
     }
 
     /// Records statistics for a command that ran on the client's shard, and schedules its reply for sending.
     #[inline(always)]
-    pub fn record_run(
+    pub(crate) fn record_run(
         &mut self,
         env: &Env,
         clients: &mut ClientTable,
@@ -229,7 +229,7 @@ impl Metrics {
 
     /// Feeds a finished command to the command logs, hot keys, slot statistics and latency monitor.
     #[cold]
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         env: &Env,
         client: &Client,
@@ -283,7 +283,7 @@ impl Metrics {
     }
 
     /// Counts a command or login that access control has denied.
-    pub fn count_denial(&mut self, reason: Reason) {
+    pub(crate) fn count_denial(&mut self, reason: Reason) {
         let counters = &mut self.stats.counters;
         match reason {
             Reason::Database => counters.database_denied += 1,
@@ -297,7 +297,7 @@ impl Metrics {
 
     /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command
     /// time. Slots may repeat.
-    pub fn take_heat(&mut self) -> Vec<(u16, u32)> {
+    pub(crate) fn take_heat(&mut self) -> Vec<(u16, u32)> {
         // Keep the buffer, so that sampling does not allocate.
         let heat = self.heat.clone();
         self.heat.clear();
@@ -306,7 +306,7 @@ impl Metrics {
 
     /// Counts a command from the primary's stream that was applied without a client.
     #[cold]
-    pub fn count_applied_for_slot(&mut self, env: &Env, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
+    pub(crate) fn count_applied_for_slot(&mut self, env: &Env, id: CommandId, args: &Args<'_>, nanoseconds: u64) {
         let usage = Usage { nanoseconds, bytes_in: args.request_bytes() as u64, bytes_out: 0 };
         self.count_for_slot(env, env.commands.get(id), args, usage);
     }

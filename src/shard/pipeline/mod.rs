@@ -11,11 +11,11 @@
 //! `fairness.rs` decides when a heavy client gets its turn, and `metrics.rs` records finished commands. A command for
 //! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`.
 
-pub mod admission;
-pub mod call;
+pub(crate) mod admission;
+pub(crate) mod call;
 pub(super) mod fairness;
 pub(super) mod lookahead;
-pub mod metrics;
+pub(crate) mod metrics;
 mod parse;
 mod reply;
 mod route;
@@ -43,7 +43,7 @@ pub(in crate::shard) struct Request<'a> {
 
 impl Request<'_> {
     /// Returns the traits that admission checks. For EXEC, these combine all commands of the block.
-    pub fn traits(&self, dispatch: &Dispatch, scripts: &mut Scripts, client: &Client) -> CombinedFlags {
+    pub(super) fn traits(&self, dispatch: &Dispatch, scripts: &mut Scripts, client: &Client) -> CombinedFlags {
         match &client.block.queued {
             _ if client.session.modes.from_primary => CombinedFlags::default(),
             Some(multi) if self.id == dispatch.exec_id => multi.traits(),
@@ -75,7 +75,7 @@ pub(in crate::shard) struct Dispatch {
 }
 
 impl Dispatch {
-    pub fn new(commands: &Commands, config: &Config) -> Dispatch {
+    pub(super) fn new(commands: &Commands, config: &Config) -> Dispatch {
         Dispatch {
             routes: Route::table(commands),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
@@ -85,18 +85,18 @@ impl Dispatch {
         }
     }
 
-    pub fn configure(&mut self, config: &Config) {
+    pub(super) fn configure(&mut self, config: &Config) {
         self.max_reply_bytes = max_reply_bytes(config);
     }
 
     /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
-    pub fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
+    pub(super) fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
         let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
         reply.len() > self.max_reply_bytes.saturating_sub(before)
     }
 
     #[inline]
-    pub fn route(&self, id: CommandId) -> Route {
+    pub(super) fn route(&self, id: CommandId) -> Route {
         self.routes[id.index()]
     }
 }

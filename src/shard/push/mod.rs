@@ -2,11 +2,11 @@
 //!
 //! Each kind has its own part. This file connects the parts to the shard's gates, keys and clients.
 
-pub mod monitor;
-pub mod pubsub;
+pub(crate) mod monitor;
+pub(crate) mod pubsub;
 #[cfg(test)]
 mod tests;
-pub mod tracking;
+pub(crate) mod tracking;
 
 use self::pubsub::Publisher;
 use self::tracking::Invalidator;

@@ -27,17 +27,17 @@ pub(in crate::shard) struct Monitors {
 }
 
 impl Monitors {
-    pub fn set_shards(&mut self, shards: usize) {
+    pub(crate) fn set_shards(&mut self, shards: usize) {
         self.everywhere.resize(shards, 0);
     }
 
     /// Returns whether any shard has a monitor.
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.everywhere.iter().any(|count| *count > 0)
     }
 
     /// Puts a client into MONITOR mode. Returns false if it already was.
-    pub fn add(&mut self, client: &mut Client) -> bool {
+    pub(crate) fn add(&mut self, client: &mut Client) -> bool {
         let is_new = !std::mem::replace(&mut client.monitor, true);
         if is_new {
             self.here.push(client.socket);
@@ -46,7 +46,7 @@ impl Monitors {
     }
 
     /// Ends a client's MONITOR mode. Returns whether it was on.
-    pub fn remove(&mut self, client: &mut Client) -> bool {
+    pub(crate) fn remove(&mut self, client: &mut Client) -> bool {
         let was_on = std::mem::take(&mut client.monitor);
         if was_on {
             self.here.retain(|socket| *socket != client.socket);
@@ -55,17 +55,17 @@ impl Monitors {
     }
 
     /// Returns the number of monitors on this shard.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.here.len()
     }
 
     /// Records the number of monitors that a shard has announced.
-    pub fn set_count(&mut self, shard: usize, count: usize) {
+    pub(crate) fn set_count(&mut self, shard: usize, count: usize) {
         self.everywhere[shard] = count;
     }
 
     /// Sends a line to the monitors on all shards.
-    pub fn send(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, io: &mut ShardIo, line: &Out) {
+    pub(crate) fn send(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, io: &mut ShardIo, line: &Out) {
         for shard in (0..env.shards()).filter(|shard| self.everywhere[*shard] > 0) {
             if shard == env.id {
                 self.show(env, clients, pubsub, line);
@@ -77,7 +77,7 @@ impl Monitors {
 
     /// Writes a line to this shard's monitors. The running client is absent from the connection table and gets its own
     /// line separately.
-    pub fn show(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, line: &Out) {
+    pub(crate) fn show(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, line: &Out) {
         for &socket in &self.here {
             clients.with_client(socket, |clients, client| write_monitor_line(env, clients, pubsub, client, line));
         }
@@ -85,7 +85,7 @@ impl Monitors {
 }
 
 /// Formats a command as MONITOR shows it.
-pub fn monitor_line(env: &Env, database: usize, source: Source<'_>, id: CommandId, args: &Args<'_>) -> Out {
+pub(crate) fn monitor_line(env: &Env, database: usize, source: Source<'_>, id: CommandId, args: &Args<'_>) -> Out {
     let mut line = Out::default();
     let shown = RedactedArgs::of(Some(env.commands.get(id)), args);
     monitor::write_line(&mut line.buf, clock::unix_us(), database, source, &shown);

@@ -33,7 +33,7 @@ use crate::tracking::Mode;
 const SHUTTING_DOWN_MESSAGE: &str = "the server is shutting down";
 
 /// A request to the main thread.
-pub enum Request {
+pub(crate) enum Request {
     /// Start the shards that this configuration adds to `members`, if any. The error text is meant for the operator.
     Start { config: Arc<Config>, members: Members<Message>, reply: mpsc::Sender<Result<Option<PendingShards>, String>> },
     /// Also wait for these executors when the process exits.
@@ -43,7 +43,7 @@ pub enum Request {
 }
 
 /// Running executors that wait to join the node.
-pub struct PendingShards {
+pub(crate) struct PendingShards {
     pub executors: Executors,
     /// The control executor's links to the new shards. `shard_links` has those of each existing shard.
     pub control_links: Links<Message>,
@@ -62,7 +62,7 @@ impl PendingShards {
 }
 
 /// The state that is identical on every shard, excluding the transient state of operations in progress.
-pub struct NodeState {
+pub(crate) struct NodeState {
     config: Arc<Config>,
     slots: SlotMap,
     users: acl::Change,
@@ -120,7 +120,7 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
 
 /// Blocks a new shard until it is admitted, then starts its tasks. Runs before its first tick. Returns false if it will
 /// never be admitted.
-pub fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>) -> bool {
+pub(crate) fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>) -> bool {
     let Ok(state) = admission.recv() else { return false };
     crate::shard::start(core);
     core.with(|shard, io| shard.apply_node_state(io, state));

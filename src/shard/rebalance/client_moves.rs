@@ -34,7 +34,7 @@ const REQUEST_OVERHEAD_US: f64 = 20.0;
 
 /// Per-shard state of connection moves.
 #[derive(Default)]
-pub struct Moves {
+pub(crate) struct Moves {
     /// One for each client with [`PauseReason::MOVING`].
     departures: Vec<Departure>,
     /// The slot map of the last round. Affinities recorded before `slots_since_ms` are invalid.
@@ -44,12 +44,12 @@ pub struct Moves {
 
 impl Moves {
     #[inline]
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.departures.is_empty()
     }
 
     /// Runs one round of connection placement. `busy` holds the load of each active shard.
-    pub fn balance(
+    pub(crate) fn balance(
         &mut self,
         env: &Env,
         clients: &mut ClientTable,
@@ -73,7 +73,7 @@ impl Moves {
     }
 
     /// Sends every movable client to another active shard, chosen at random. For tests.
-    pub fn shuffle(&mut self, env: &Env, clients: &mut ClientTable, fairness: &mut Fairness, io: &mut ShardIo) {
+    pub(crate) fn shuffle(&mut self, env: &Env, clients: &mut ClientTable, fairness: &mut Fairness, io: &mut ShardIo) {
         let others: Vec<_> = (0..env.shared.active_shards()).filter(|shard| *shard != env.id).collect();
         if others.is_empty() {
             return;
@@ -147,7 +147,7 @@ struct Departure {
 }
 
 /// A client in transit between two shards.
-pub struct MovedClient {
+pub(crate) struct MovedClient {
     connection: Detached,
     input: Input,
     id: u64,
@@ -164,7 +164,7 @@ pub struct MovedClient {
 /// Mutual exclusion between moves and queries over all clients. Each side increments its own count before it reads the
 /// other's.
 #[derive(Default)]
-pub struct Transit {
+pub(crate) struct Transit {
     clients: Arc<AtomicUsize>,
     holds: Arc<AtomicUsize>,
 }
@@ -177,7 +177,7 @@ impl Transit {
 }
 
 /// Adds one to a count until it is dropped.
-pub struct CountGuard(Arc<AtomicUsize>);
+pub(crate) struct CountGuard(Arc<AtomicUsize>);
 
 impl CountGuard {
     fn new(count: &Arc<AtomicUsize>) -> CountGuard {
@@ -193,7 +193,7 @@ impl Drop for CountGuard {
 }
 
 /// Waits for clients in transit to arrive, and blocks new moves until the guard is dropped.
-pub async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
+pub(crate) async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
     let shared = core.with(|shard, _| shard.env.shared.clone());
     let hold = CountGuard::new(&shared.transit.holds);
     while shared.transit.clients.load(Ordering::SeqCst) > 0 {

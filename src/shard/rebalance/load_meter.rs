@@ -20,7 +20,7 @@ const LONGEST_SLEEP: f64 = 1e-3;
 const IDLE_CPU_SHARE: f64 = 0.01;
 
 #[derive(Default)]
-pub struct LoadMeter {
+pub(crate) struct LoadMeter {
     /// This thread's scheduler statistics, opened by the first measurement. Not every kernel provides them.
     schedstat: Option<Option<File>>,
     last: Reading,
@@ -38,7 +38,13 @@ struct Reading {
 
 impl LoadMeter {
     /// Returns this shard's load since the last call.
-    pub fn measure(&mut self, env: &Env, clients: &ClientTable, counters: &Counters, io: &ShardIo) -> LoadMetrics {
+    pub(crate) fn measure(
+        &mut self,
+        env: &Env,
+        clients: &ClientTable,
+        counters: &Counters,
+        io: &ShardIo,
+    ) -> LoadMetrics {
         let schedstat = self.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
         let now = Reading {
             uptime: env.shared.started.elapsed(),

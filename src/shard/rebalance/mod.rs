@@ -2,8 +2,8 @@
 //!
 //! [`coordinator`] decides and drives these changes. The other modules are the part that every shard plays in them.
 
-pub mod add_shards;
-pub mod client_moves;
-pub mod coordinator;
+pub(crate) mod add_shards;
+pub(crate) mod client_moves;
+pub(crate) mod coordinator;
 pub(super) mod load_meter;
-pub mod slot_moves;
+pub(crate) mod slot_moves;

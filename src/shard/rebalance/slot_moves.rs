@@ -27,7 +27,7 @@ pub(super) enum Step {
 
 /// What prevents slots from moving. Later variants tend to last longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
+pub(crate) enum Obstacle {
     /// Commands are in flight.
     Commands,
     /// Clients are paused, or are not reading their replies.
@@ -48,7 +48,7 @@ pub(super) enum Phase {
 
 /// Per-shard state of slot moves.
 #[derive(Default)]
-pub struct SlotMoves {
+pub(crate) struct SlotMoves {
     phase: Phase,
     /// Number of running command tasks. `routed_calls` counts those that depend on the current slot map.
     calls: usize,
@@ -60,40 +60,40 @@ pub struct SlotMoves {
 
 impl SlotMoves {
     /// Returns whether new commands are held back.
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.phase != Phase::Idle
     }
 
     /// Returns whether notices to key owners must wait, because keys are in transit.
-    pub fn postpones_notices(&self) -> bool {
+    pub(crate) fn postpones_notices(&self) -> bool {
         self.phase == Phase::Moving
     }
 
     /// Remembers a client that stopped blocking, until the keys' owners can be notified.
-    pub fn postpone_unblocked(&mut self, waiter: Waiter) {
+    pub(crate) fn postpone_unblocked(&mut self, waiter: Waiter) {
         self.unblocked.push(waiter);
     }
 
     /// Remembers keys that a client stopped watching, until their owners can be notified.
-    pub fn postpone_unwatched(&mut self, watched: impl IntoIterator<Item = Watched>) {
+    pub(crate) fn postpone_unwatched(&mut self, watched: impl IntoIterator<Item = Watched>) {
         self.unwatched.extend(watched);
     }
 
     /// Counts a command task. No shard joins the node while any runs.
-    pub fn begin_call(&mut self) {
+    pub(crate) fn begin_call(&mut self) {
         self.calls += 1;
     }
 
-    pub fn end_call(&mut self) {
+    pub(crate) fn end_call(&mut self) {
         self.calls -= 1;
     }
 
     /// Counts a command task that depends on the current slot map. No slot moves while any runs.
-    pub fn begin_routed_call(&mut self) {
+    pub(crate) fn begin_routed_call(&mut self) {
         self.routed_calls += 1;
     }
 
-    pub fn end_routed_call(&mut self) {
+    pub(crate) fn end_routed_call(&mut self) {
         self.routed_calls -= 1;
     }
 }

@@ -12,7 +12,7 @@ use crate::shard::control::ControlRequest;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
-pub struct Applier {
+pub(crate) struct Applier {
     /// Its reserved socket id, allocated on first use.
     socket: Option<SocketId>,
     /// Whether it has commands that it has not finished.
@@ -20,14 +20,14 @@ pub struct Applier {
 }
 
 impl super::Replication {
-    pub fn is_applier(&self, socket: SocketId) -> bool {
+    pub(crate) fn is_applier(&self, socket: SocketId) -> bool {
         self.applier.socket == Some(socket)
     }
 }
 
 impl Applier {
     /// Reports the virtual client's errors, and its completion, to the control executor.
-    pub fn report_progress(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) {
+    pub(crate) fn report_progress(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
         for error in errors(&client.output.ready) {
             // Cross-shard commands finish one per tick. All errors of a block are reported under its last command.
@@ -69,7 +69,7 @@ impl Shard {
     }
 
     /// Drops the virtual client when the stream ends. The next stream starts with a new client in database 0.
-    pub fn forget_applier(&mut self, io: &mut ShardIo) {
+    pub(crate) fn forget_applier(&mut self, io: &mut ShardIo) {
         if let Some(socket) = self.replication.applier.socket {
             self.remove_connection(io, socket);
         }

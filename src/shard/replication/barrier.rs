@@ -20,10 +20,10 @@ use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 
 /// The socket id for work that no client requested.
-pub const NO_CLIENT: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
+pub(crate) const NO_CLIENT: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
 /// What the control executor has every shard do at the barrier.
-pub enum BarrierWork {
+pub(crate) enum BarrierWork {
     /// Start a snapshot. With `logs`, also turn the log on, unless this is a replica.
     BeginSnapshot {
         id: u64,
@@ -83,7 +83,7 @@ pub(super) fn pass(env: &Env, work: BarrierWork) {
 }
 
 /// Locks all keys on all shards. Returns the transaction that the caller must end.
-pub async fn lock_all(core: &Rc<Core<Shard>>) -> Option<usize> {
+pub(crate) async fn lock_all(core: &Rc<Core<Shard>>) -> Option<usize> {
     loop {
         match lock_all_unless_busy(core).await? {
             Ok(lock) => return Some(lock),
@@ -100,7 +100,7 @@ async fn lock_all_unless_busy(core: &Rc<Core<Shard>>) -> Option<Result<usize, Er
 }
 
 /// Runs `work` on every shard while all locks are held. Returns the number of the first log batch after the barrier.
-pub async fn run_at_barrier(
+pub(crate) async fn run_at_barrier(
     core: &Rc<Core<Shard>>,
     work: impl Fn(&mut Shard, &mut ShardIo) + Send + Sync + 'static,
 ) -> u64 {

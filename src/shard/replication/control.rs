@@ -21,7 +21,7 @@ use crate::transaction::waiters::Waiter;
 
 /// The writes that a WAIT waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WaitFor {
+pub(crate) enum WaitFor {
     /// The client has written nothing.
     Nothing,
     /// All batches below this number.
@@ -30,7 +30,7 @@ pub enum WaitFor {
 
 /// Where the writes must be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Durability {
+pub(crate) enum Durability {
     Memory,
     /// On disk. With `local`, also on this node's disk.
     Disk {
@@ -40,7 +40,7 @@ pub enum Durability {
 
 /// Which nodes have acknowledged the writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Acknowledged {
+pub(crate) struct Acknowledged {
     pub replicas: usize,
     /// Whether this node's append-only file has them on disk.
     pub local: bool,
@@ -50,7 +50,7 @@ pub struct Acknowledged {
 
 /// What to save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SaveOrder {
+pub(crate) enum SaveOrder {
     /// A snapshot. With `schedules`, it may start later.
     Save { schedules: bool },
     /// A rewrite of the append-only file.
@@ -59,7 +59,7 @@ pub enum SaveOrder {
 
 /// The options of SHUTDOWN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shutdown {
+pub(crate) struct Shutdown {
     /// Whether to save a snapshot. `None` saves if `save` has any points.
     pub saves: Option<bool>,
     /// Do not wait for replicas.
@@ -71,7 +71,7 @@ pub struct Shutdown {
 }
 
 /// A CLUSTER or DEBUG command on its way to the cluster's state machine; see [`crate::cluster::Request`].
-pub struct ClusterCommand {
+pub(crate) struct ClusterCommand {
     pub name: &'static str,
     pub args: OwnedArgs,
     pub proto: Proto,
@@ -84,7 +84,7 @@ pub struct ClusterCommand {
 }
 
 /// Cluster requests and reports.
-pub enum ClusterControl {
+pub(crate) enum ClusterControl {
     /// Answered when its effect is on disk and all shards have applied it.
     Command { command: Box<ClusterCommand>, answer: Answer<Result<Out, Error>> },
     /// Answered when all shards have applied the effect of the sender's earlier commands.
@@ -99,7 +99,7 @@ pub enum ClusterControl {
     Publish(Vec<Publication>),
 }
 
-pub enum ControlRequest {
+pub(crate) enum ControlRequest {
     /// Only in cluster mode.
     Cluster(ClusterControl),
     /// A report about an atomic slot migration.

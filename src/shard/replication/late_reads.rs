@@ -15,7 +15,7 @@ use crate::shard::control::ControlRequest;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
-pub struct LateReads {
+pub(crate) struct LateReads {
     /// The executor's park count at the last check.
     sleeps: u64,
     /// Number of reads in this tick.
@@ -33,7 +33,7 @@ pub struct LateReads {
 impl LateReads {
     /// Suspends the check while waiting clients resume at the start of a tick: a busy stream always has more input, so
     /// they must not check again. Returns whether new reads in this tick must check.
-    pub fn suspend_check(&mut self, env: &Env, io: &ShardIo) -> bool {
+    pub(crate) fn suspend_check(&mut self, env: &Env, io: &ShardIo) -> bool {
         let is_replica = env.role.is_replica();
         (self.due, self.asked_now) = (false, false);
         let slept = std::mem::replace(&mut self.sleeps, io.counters.parks) != io.counters.parks;
@@ -42,12 +42,12 @@ impl LateReads {
     }
 
     /// Sets whether the new reads of this tick must check the stream.
-    pub fn set_check(&mut self, due: bool) {
+    pub(crate) fn set_check(&mut self, due: bool) {
         (self.due, self.reads_this_tick) = (due, 0);
     }
 
     /// Parks the client and returns true if its read must wait for stream input that has already arrived.
-    pub fn waits_for_stream(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+    pub(crate) fn waits_for_stream(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
         self.reads_this_tick += 1;
         if !self.due || client.session.modes.from_primary {
             return false;
@@ -82,7 +82,7 @@ impl LateReads {
 
 impl Shard {
     /// Resumes waiting reads, because the stream input that preceded the request has arrived here.
-    pub fn release_late_reads(&mut self, io: &mut ShardIo) {
+    pub(crate) fn release_late_reads(&mut self, io: &mut ShardIo) {
         for socket in self.replication.late_reads.take_released(&self.env, io) {
             self.clients.resume_socket(&self.env.commands, socket, PauseReason::STREAM);
         }

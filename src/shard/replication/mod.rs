@@ -2,19 +2,19 @@
 //! barrier across all shards. Links, PSYNC and files are in `crate::control`.
 
 mod apply;
-pub mod barrier;
-pub mod control;
+pub(crate) mod barrier;
+pub(crate) mod control;
 mod late_reads;
-pub mod orders;
-pub mod replay;
-pub mod role;
-pub mod role_change;
+pub(crate) mod orders;
+pub(crate) mod replay;
+pub(crate) mod role;
+pub(super) mod role_change;
 
 use super::Env;
 use crate::config::PrimaryAddress;
 
 #[derive(Default)]
-pub struct Replication {
+pub(super) struct Replication {
     /// The target of the last role change. The configuration is updated only afterwards.
     pub primary: Option<PrimaryAddress>,
     pub applier: apply::Applier,
@@ -25,12 +25,12 @@ pub struct Replication {
 
 impl Replication {
     /// Returns the primary that the node follows, or will follow once its files are loaded.
-    pub fn primary<'a>(&'a self, env: &'a Env) -> Option<&'a PrimaryAddress> {
+    pub(super) fn primary<'a>(&'a self, env: &'a Env) -> Option<&'a PrimaryAddress> {
         self.primary.as_ref().or(env.config.replicaof.as_ref()).filter(|_| env.role.is_replica())
     }
 
     #[cfg(test)]
-    pub fn is_applying(&self) -> bool {
+    pub(super) fn is_applying(&self) -> bool {
         self.applier.is_busy
     }
 }

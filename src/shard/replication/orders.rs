@@ -19,7 +19,7 @@ use crate::shard::{Env, Hold, Shard, ShardIo, send_to_control};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
-pub enum Order {
+pub(crate) enum Order {
     /// Shut down now.
     ShutDown,
     /// Pause writes for a shutdown that cannot wait for a barrier.
@@ -74,7 +74,7 @@ pub enum Order {
 }
 
 /// Statistics of the data at a snapshot's cut, summed over all shards.
-pub struct CutStats {
+pub(crate) struct CutStats {
     /// For each database, the number of keys and of keys with an expiry.
     pub databases: Vec<(AtomicU64, AtomicU64)>,
     /// Changes since the process started.
@@ -84,7 +84,7 @@ pub struct CutStats {
 }
 
 impl CutStats {
-    pub fn new(databases: usize) -> CutStats {
+    pub(crate) fn new(databases: usize) -> CutStats {
         CutStats {
             databases: (0..databases).map(|_| Default::default()).collect(),
             changes: AtomicU64::new(0),
@@ -105,7 +105,7 @@ impl CutStats {
     }
 
     /// Returns the number of keys, and of keys with an expiry, for each database.
-    pub fn sizes(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn sizes(&self) -> Vec<(u64, u64)> {
         let read =
             |(keys, expires): &(AtomicU64, AtomicU64)| (keys.load(Ordering::Relaxed), expires.load(Ordering::Relaxed));
         self.databases.iter().map(read).collect()

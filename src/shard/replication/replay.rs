@@ -41,14 +41,14 @@ fn contains_any(error: &[u8], parts: &[&str]) -> bool {
 
 /// Returns whether this error can be caused by the data, as opposed to a missing feature or a limit.
 #[cold]
-pub fn may_depend_on_data(error: &[u8]) -> bool {
+pub(crate) fn may_depend_on_data(error: &[u8]) -> bool {
     !contains_any(error, &UNSUPPORTED)
 }
 
 impl Replication {
     /// Remembers a script's call that this node cannot replay, since `redis.pcall` would hide it.
     #[inline]
-    pub fn check_replayed_call(&mut self, env: &Env, reply: &Out) {
+    pub(crate) fn check_replayed_call(&mut self, env: &Env, reply: &Out) {
         if env.role == Role::Restoring
             && let Some(error) = reply.buf.strip_prefix(b"-")
             && !may_depend_on_data(error)
@@ -59,7 +59,7 @@ impl Replication {
 
     /// Makes the reply of a replayed script an error if, and only if, the script could not be replayed.
     #[inline]
-    pub fn check_replayed_script(&mut self, env: &Env, reply: &mut Out) {
+    pub(crate) fn check_replayed_script(&mut self, env: &Env, reply: &mut Out) {
         if env.role != Role::Restoring {
             return;
         }

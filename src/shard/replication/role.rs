@@ -11,7 +11,7 @@ use crate::shard::{Shard, ShardIo};
 
 /// The role of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     #[default]
     Primary,
     Replica {
@@ -24,18 +24,18 @@ pub enum Role {
 
 impl Role {
     /// Returns the role that a node starts with.
-    pub fn of(config: &Config) -> Role {
+    pub(crate) fn of(config: &Config) -> Role {
         if config.replicaof.is_some() { Role::Replica { link_up: false } } else { Role::Primary }
     }
 
-    pub fn is_replica(self) -> bool {
+    pub(crate) fn is_replica(self) -> bool {
         matches!(self, Role::Replica { .. } | Role::Restoring)
     }
 }
 
 /// Whether a snapshot is being loaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Loading {
+pub(crate) enum Loading {
     #[default]
     No,
     /// No data is served meanwhile.
@@ -46,7 +46,7 @@ pub enum Loading {
 
 impl Shard {
     /// Makes this shard a replica. Blocked clients are redirected, or get an error and are closed.
-    pub fn become_replica(&mut self, io: &mut ShardIo) {
+    pub(crate) fn become_replica(&mut self, io: &mut ShardIo) {
         if !self.env.role.is_replica() {
             self.unblock_all(io);
         }
@@ -56,7 +56,7 @@ impl Shard {
     }
 
     /// Makes this shard a primary. `logs` means that a backlog, and possibly replicas, continue from here.
-    pub fn become_primary(&mut self, io: &mut ShardIo, logs: bool) {
+    pub(crate) fn become_primary(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
         self.data.own_expiries_mut().clear();
         self.data.log_for_stream(logs);
@@ -64,7 +64,7 @@ impl Shard {
     }
 
     /// Starts serving once the node's files are loaded.
-    pub fn begin_serving(&mut self, io: &mut ShardIo, logs: bool) {
+    pub(crate) fn begin_serving(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
         let role = Role::of(&self.env.config);
         self.data.log_for_stream(logs && role == Role::Primary);
@@ -73,13 +73,13 @@ impl Shard {
     }
 
     /// Records whether the link to the primary is up.
-    pub fn set_link_up(&mut self, link_up: bool) {
+    pub(crate) fn set_link_up(&mut self, link_up: bool) {
         if matches!(self.env.role, Role::Replica { .. }) {
             self.set_role(Role::Replica { link_up });
         }
     }
 
-    pub fn set_loading(&mut self, loading: Loading) {
+    pub(crate) fn set_loading(&mut self, loading: Loading) {
         self.env.loading = loading;
         self.set_gates();
         // While loading, give way to other processes on this CPU, which may include the primary.

@@ -19,7 +19,7 @@ const WITH_KEYS: Error =
     Error::text("ERR the role of the node cannot change in a transaction that also has commands over keys");
 
 /// Runs REPLICAOF. Returns whether anything changed.
-pub async fn replica_of(call: &TaskCall, target: Option<PrimaryAddress>) -> Result<bool, Error> {
+pub(crate) async fn replica_of(call: &TaskCall, target: Option<PrimaryAddress>) -> Result<bool, Error> {
     if call.here(|shard, _| holds_locks(&mut shard.clients, call.socket)) {
         // It would wait for its own locks.
         return Err(WITH_KEYS);
@@ -28,7 +28,7 @@ pub async fn replica_of(call: &TaskCall, target: Option<PrimaryAddress>) -> Resu
 }
 
 /// Makes the node a replica of `target`, or a primary if `target` is `None`. Returns whether anything changed.
-pub async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>) -> bool {
+pub(crate) async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAddress>) -> bool {
     let wanted = target.clone();
     let begun = ask_control(core, |answer| ControlRequest::BeginRoleChange { target: wanted, answer });
     let Some(Some(logs)) = begun.await else { return false };

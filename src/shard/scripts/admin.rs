@@ -58,7 +58,7 @@ async fn change_libraries(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Erro
 
 /// For CLIENT PAUSE: waits until running scripts that may write have ended, or until the pause would be over. Fails
 /// with BUSY if a script takes too long.
-pub async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Outcome {
+pub(crate) async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Outcome {
     while call.here(|shard, _| shard.env.now_ms) < until_ms {
         let found = call.on_all(|shard, _| {
             shard

@@ -45,7 +45,7 @@ pub(super) struct Invocation {
 }
 
 impl Invocation {
-    pub fn caller(&self) -> Caller {
+    pub(super) fn caller(&self) -> Caller {
         Caller {
             client_shard: self.client_shard,
             origin: self.origin,
@@ -55,7 +55,7 @@ impl Invocation {
     }
 
     /// Returns the initial state of the script's slot checks in cluster mode. A script from the primary has none.
-    pub fn slots(&self, cluster: &ClusterPart, args: &Args<'_>) -> Option<ScriptSlots> {
+    pub(super) fn slots(&self, cluster: &ClusterPart, args: &Args<'_>) -> Option<ScriptSlots> {
         (!self.origin.from_primary).then(|| {
             let mut slots = cluster.script_slots(declared_keys(args, self.keys).next(), self.origin.routing);
             slots.may_cross = self.program.flags().is_none_or(|flags| flags.allow_cross_slot_keys);
@@ -64,7 +64,7 @@ impl Invocation {
     }
 
     /// Takes the log of the enclosing MULTI block, which the script continues.
-    pub fn take_block_log(&self, data: &mut Data) -> LogBlock {
+    pub(super) fn take_block_log(&self, data: &mut Data) -> LogBlock {
         if self.in_block { data.log_mut().leave_block() } else { LogBlock::default() }
     }
 }
@@ -72,7 +72,7 @@ impl Invocation {
 impl Scripts {
     /// Returns the traits to check against the node's state for a command. For a script, they depend on its flags.
     #[inline]
-    pub fn traits(&mut self, command: &Command, args: &Args<'_>) -> CombinedFlags {
+    pub(crate) fn traits(&mut self, command: &Command, args: &Args<'_>) -> CombinedFlags {
         match source_of(command).and_then(|source| self.engine.program(source, args.get(1)).ok()) {
             Some(program) => traits_of(command, &program),
             None => CombinedFlags::of(command),
@@ -107,7 +107,7 @@ impl Scripts {
 
 /// Returns whether a batch holds a script, which always travels alone.
 #[inline]
-pub fn is_script(env: &Env, batch: &Batch) -> bool {
+pub(crate) fn is_script(env: &Env, batch: &Batch) -> bool {
     matches!(&batch.requests[..], [only] if source_of(env.commands.get(only.command)).is_some())
 }
 

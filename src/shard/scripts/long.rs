@@ -29,7 +29,7 @@ pub(super) enum Stage {
 
 /// The number of scripts in each [`Stage`], over all shards.
 #[derive(Default)]
-pub struct LongScripts {
+pub(crate) struct LongScripts {
     blocking: AtomicUsize,
     busy_evals: AtomicUsize,
     busy_functions: AtomicUsize,
@@ -39,22 +39,22 @@ pub struct LongScripts {
 }
 
 impl LongScripts {
-    pub fn is_any_blocking(&self) -> bool {
+    pub(crate) fn is_any_blocking(&self) -> bool {
         self.blocking.load(Ordering::Relaxed) > 0
     }
 
     /// The kind of a script that has passed `busy-reply-threshold`, if there is one.
-    pub fn busy_kind(&self) -> Option<ScriptKind> {
+    pub(crate) fn busy_kind(&self) -> Option<ScriptKind> {
         [ScriptKind::Eval, ScriptKind::Function].into_iter().find(|kind| self.busy(*kind).load(Ordering::Relaxed) > 0)
     }
 
     /// Fails with BUSY while any script of the node is past `busy-reply-threshold`.
-    pub fn check_not_busy(&self) -> Outcome {
+    pub(crate) fn check_not_busy(&self) -> Outcome {
         self.busy_kind().map_or(Ok(()), |kind| Err(kind.busy()))
     }
 
     /// Fails with BUSY on a primary that its Sentinels may have replaced because of a busy script.
-    pub fn check_writes(&self, role: Role) -> Outcome {
+    pub(crate) fn check_writes(&self, role: Role) -> Outcome {
         if self.is_watched.load(Ordering::Relaxed) && role == Role::Primary { self.check_not_busy() } else { Ok(()) }
     }
 
@@ -93,7 +93,7 @@ impl LongScripts {
 
 /// Fails with BUSY if a busy script holds locks. For commands such as SAVE, which need the whole node and cannot be
 /// refused later.
-pub fn check_no_busy_script(env: &Env) -> Outcome {
+pub(crate) fn check_no_busy_script(env: &Env) -> Outcome {
     if env.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
 }
 

@@ -23,7 +23,7 @@
 //! - A script's writes are logged as one block, and time is frozen for its keys.
 //! - A script yields after a [`SCRIPT_SLICE`](super::limits::SCRIPT_SLICE).
 
-pub mod admin;
+pub(super) mod admin;
 mod calls;
 mod footprint;
 mod invocation;
@@ -35,9 +35,9 @@ mod suspended;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use invocation::is_script;
-pub use long::{LongScripts, check_no_busy_script};
-pub use suspended::Job;
+pub(super) use invocation::is_script;
+pub(super) use long::{LongScripts, check_no_busy_script};
+pub(super) use suspended::Job;
 
 use super::mesh::backpressure;
 use super::mesh::batches::Batches;
@@ -59,7 +59,7 @@ use footprint::Footprint;
 use invocation::{Caller, Invocation, shard_of_script};
 use rules::Rules;
 
-pub struct Scripts {
+pub(super) struct Scripts {
     engine: Engine,
     /// The scripts that are waiting or suspended on this shard.
     pending: pending::Pending,
@@ -74,7 +74,7 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    pub fn new(registry: Arc<Registry>, config: &Config) -> Scripts {
+    pub(super) fn new(registry: Arc<Registry>, config: &Config) -> Scripts {
         let mut scripts = Scripts {
             engine: Engine::new(registry),
             pending: Default::default(),
@@ -87,25 +87,25 @@ impl Scripts {
         scripts
     }
 
-    pub fn configure(&mut self, config: &Config) {
+    pub(super) fn configure(&mut self, config: &Config) {
         self.engine.set_memory_limit(config.script_max_memory as usize);
     }
 
     /// Frees unused interpreter state. Part of housekeeping.
-    pub fn maintain(&mut self) {
+    pub(super) fn maintain(&mut self) {
         self.engine.maintain();
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         self.engine.memory_bytes()
     }
 
     /// Compiles the function libraries of a snapshot.
-    pub fn compile_libraries(&mut self, codes: &[Vec<u8>]) -> Result<Libraries, Error> {
+    pub(super) fn compile_libraries(&mut self, codes: &[Vec<u8>]) -> Result<Libraries, Error> {
         self.engine.compile_libraries(codes.iter().map(Vec::as_slice))
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.pending.len() == 0
     }
 
@@ -123,7 +123,7 @@ impl Scripts {
     }
 
     /// Returns whether a script of this shard has been running for `duration`.
-    pub fn has_older_than(&self, duration: Duration) -> bool {
+    pub(super) fn has_older_than(&self, duration: Duration) -> bool {
         self.pending.iter().filter_map(|status| status.running_since).any(|start| start.elapsed() >= duration)
     }
 }

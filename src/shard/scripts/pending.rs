@@ -34,7 +34,7 @@ pub(super) struct Status {
 
 impl Status {
     /// Marks the script to end in its next turn, if it is of this kind and has not written.
-    pub fn kill(&mut self, kind: ScriptKind) -> Outcome {
+    pub(super) fn kill(&mut self, kind: ScriptKind) -> Outcome {
         match *self {
             Status { is_from_primary: true, .. } => Err(FROM_PRIMARY),
             Status { wrote: true, .. } => Err(HAS_WRITTEN),
@@ -52,25 +52,25 @@ impl Status {
 pub(super) struct Pending(Slab<Status>);
 
 impl Pending {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub fn insert(&mut self, status: Status) -> usize {
+    pub(super) fn insert(&mut self, status: Status) -> usize {
         self.0.insert(status)
     }
 
-    pub fn remove(&mut self, index: usize) {
+    pub(super) fn remove(&mut self, index: usize) {
         self.0.remove(index);
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Status> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Status> {
         self.0.iter().map(|(_, status)| status)
     }
 
     /// Returns this shard's long-running scripts with their running times. Briefly suspended scripts are excluded,
     /// since any script may be one.
-    pub fn long_running(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
+    pub(super) fn long_running(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
         self.0.iter_mut().filter_map(|(_, status)| {
             let running = status.running_since?.elapsed();
             (status.stage == Stage::Busy || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
@@ -78,7 +78,7 @@ impl Pending {
     }
 
     /// Returns the indexes of the scripts that were killed and have not ended yet.
-    pub fn killed(&self) -> Vec<usize> {
+    pub(super) fn killed(&self) -> Vec<usize> {
         self.0.iter().filter(|(_, status)| status.is_killed).map(|(index, _)| index).collect()
     }
 }

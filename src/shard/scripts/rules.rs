@@ -33,12 +33,12 @@ pub(super) struct Rules<'a> {
 
 impl<'a> Rules<'a> {
     #[inline]
-    pub fn new(env: &'a Env, gates: &'a Gates, invocation: &'a Invocation) -> Rules<'a> {
+    pub(super) fn new(env: &'a Env, gates: &'a Gates, invocation: &'a Invocation) -> Rules<'a> {
         Rules { env, gates, invocation }
     }
 
     /// Checks that the node's state allows the script to start now. The error says how to count the refusal.
-    pub fn check_start(
+    pub(super) fn check_start(
         &self,
         cluster: &ClusterPart,
         data: &mut Data,
@@ -69,7 +69,7 @@ impl<'a> Rules<'a> {
 
     /// Checks that a script may call a command, in the same order as Redis. The node's state never stops a script that
     /// has already written.
-    pub fn check_call(
+    pub(super) fn check_call(
         &self,
         metrics: &mut Metrics,
         may_debug: bool,

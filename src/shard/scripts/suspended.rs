@@ -27,7 +27,7 @@ use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
 
 /// A script that is waiting or suspended.
-pub struct Job {
+pub(crate) struct Job {
     invocation: Invocation,
     /// Its request. The same batch carries the reply back.
     batch: Box<Batch>,
@@ -49,22 +49,22 @@ enum Awaited {
 
 impl Job {
     /// Returns the traits by which a pause may postpone its transaction. A script that has started is not postponed.
-    pub fn traits(&self) -> CombinedFlags {
+    pub(crate) fn traits(&self) -> CombinedFlags {
         if self.is_fetching() { CombinedFlags::default() } else { self.invocation.traits }
     }
 
     /// Returns whether it is fetching keys. It then holds locks, so its transaction must not wait for any.
-    pub fn is_fetching(&self) -> bool {
+    pub(crate) fn is_fetching(&self) -> bool {
         matches!(self.awaits, Some(Awaited::Keys(..)))
     }
 
     /// Returns whether it may retry without the whole-node lock, which each script may do once after queueing for that
     /// lock.
-    pub fn may_retry(&self) -> bool {
+    pub(crate) fn may_retry(&self) -> bool {
         !self.has_retried
     }
 
-    pub fn is_from_primary(&self) -> bool {
+    pub(crate) fn is_from_primary(&self) -> bool {
         self.invocation.origin.from_primary
     }
 

@@ -14,7 +14,7 @@ use crate::shard::{Env, ShardIo};
 use crate::tracking::Mode;
 
 /// Returns a client's CLIENT LIST entry. `input` is the length of its unparsed input.
-pub fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32, input: usize) -> ClientInfo {
+pub(crate) fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32, input: usize) -> ClientInfo {
     let mut flags = ClientFlags::NONE;
     let tracking = client.tracking.as_deref();
     for (on, flag) in [

@@ -25,7 +25,7 @@ use crate::transaction::locks::{Claims, Mode};
 const INVALID_SLOT: Error = Error::text("ERR Invalid slot");
 const INVALID_SLOT_OR_COUNT: Error = Error::text("ERR Invalid slot or number of keys");
 
-pub async fn cluster(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn cluster(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let (name, config) = call.here(|shard, _| (shard.env.commands.get(id).name, shard.env.config.clone()));
     match name {
         "setslot" if call.applied => follow_set_slot(&call).await,

@@ -41,7 +41,7 @@ static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
 });
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
-pub async fn cluster_scan(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn cluster_scan(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let (mode, fingerprint) = call.here(|shard, _| (mode(&shard.env.config), scan_fingerprint(&shard.env)));
     if mode != Mode::Cluster {
         return Err(crate::shard::cluster::NOT_ENABLED);

@@ -15,7 +15,7 @@ use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
 use crate::shard::server::reconfigure;
 
-pub async fn config(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn config(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     match name {
@@ -79,7 +79,7 @@ fn origin_of(clients: &ClientTable, client_id: u64) -> Origin {
 }
 
 /// Returns whether a client may call DEBUG.
-pub fn may_debug(config: &Config, client: &Client) -> bool {
+pub(crate) fn may_debug(config: &Config, client: &Client) -> bool {
     let origin = if is_local(client) { Origin::Local } else { Origin::Remote };
     Config::permits(config.enable_debug_command, origin)
 }

@@ -26,7 +26,7 @@ use crate::types::numbers::parse_f64;
 
 const NOT_ALL_SLOTS: Error = Error::text("ERR a count for each core is needed, and 16384 slots altogether");
 
-pub async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let sub = args.get(1).to_ascii_lowercase();
     match (sub.as_slice(), args.len()) {

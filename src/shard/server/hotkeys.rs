@@ -16,7 +16,7 @@ use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, build_reply, on_all};
 use crate::shard::pipeline::metrics::read_times;
 use crate::shard::rebalance::coordinator::with_config_lock;
 
-pub async fn hotkeys(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn hotkeys(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let (name, mode) = call.here(|shard, _| (shard.env.commands.get(id).name, mode(&shard.env.config)));
     match name {
         "start" => {

@@ -59,7 +59,7 @@ struct Report {
     migrate_links: usize,
 }
 
-pub async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
     let sections = Sections::parse(call.args().iter_from(1));
     let mut node = gather(&call).await?;
     if node.server.mode == Mode::Sentinel {
@@ -71,7 +71,7 @@ pub async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
     })
 }
 
-pub async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     if name == "purge" {
         call.on_all(|shard, _| shard.data.upkeep_mut().compact_memory(&shard.env)).await;
@@ -363,7 +363,7 @@ fn memory_info(env: &Env, used: u64, reports: &[Report], status: &Status) -> Mem
 }
 
 /// Returns the full command names, indexed by id.
-pub fn command_names(commands: &Commands) -> Vec<String> {
+pub(super) fn command_names(commands: &Commands) -> Vec<String> {
     (0..commands.count()).map(|id| commands.full_name(CommandId(id as u16)).to_owned()).collect()
 }
 

@@ -23,7 +23,7 @@ use crate::types::numbers::parse_u64;
 /// Interval at which a synchronous flush checks whether the memory has been freed.
 const FLUSH_POLL: Duration = Duration::from_millis(1);
 
-pub async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
     let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
@@ -53,7 +53,7 @@ fn freeing(call: &TaskCall) -> Result<Freeing, Error> {
     }
 }
 
-pub async fn flush_all(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn flush_all(call: Rc<TaskCall>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
     let databases = call.here(|shard, _| shard.env.config.databases as usize);
     let lock = call.lock_all(Mode::Exclusive).await?;
@@ -71,7 +71,7 @@ pub async fn flush_all(call: Rc<TaskCall>) -> Result<Out, Error> {
     call.ok()
 }
 
-pub async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
     let lock = call.lock_all(Mode::Exclusive).await?;
     flush(&call, call.database..call.database + 1).await;
@@ -121,7 +121,7 @@ impl Shard {
     }
 }
 
-pub async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
     let pattern = call.args().get(1).to_vec();
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
@@ -155,7 +155,7 @@ fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> V
     }
 }
 
-pub async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
     let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
@@ -188,7 +188,7 @@ pub async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 /// The options of SCAN.
-pub struct ScanOptions {
+pub(super) struct ScanOptions {
     pattern: Option<Vec<u8>>,
     kind: Option<Kind>,
     count: usize,
@@ -202,7 +202,7 @@ impl Default for ScanOptions {
 
 impl ScanOptions {
     /// Parses the option at argument `at`, with its value.
-    pub fn take(&mut self, args: &Args<'_>, at: usize) -> Result<(), Error> {
+    pub(super) fn take(&mut self, args: &Args<'_>, at: usize) -> Result<(), Error> {
         let value = args.opt(at + 1).ok_or(Error::Syntax)?;
         if args.is(at, "count") {
             self.count = usize::try_from(int(value)?).ok().filter(|count| *count > 0).ok_or(Error::Syntax)?;
@@ -217,7 +217,7 @@ impl ScanOptions {
         Ok(())
     }
 
-    pub fn pattern(&self) -> Option<&[u8]> {
+    pub(super) fn pattern(&self) -> Option<&[u8]> {
         self.pattern.as_deref()
     }
 
@@ -236,7 +236,7 @@ struct Page {
 }
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
-pub async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
     let mut options = ScanOptions::default();
@@ -250,7 +250,7 @@ pub async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
 ///
 /// If a shard finishes a run of its slots before COUNT is reached, the scan continues on the owner of the next run. A
 /// small data set thus fits in one page, as clients that read only the first page expect.
-pub async fn scan_range(
+pub(super) async fn scan_range(
     call: &TaskCall,
     mut cursor: u64,
     end: u16,
@@ -277,7 +277,7 @@ pub async fn scan_range(
     Ok((Some(cursor), found))
 }
 
-pub fn write_page(call: &TaskCall, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Error> {
+pub(super) fn write_page(call: &TaskCall, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Error> {
     build_reply(call.proto, |writer: &mut Writer<'_>| {
         writer.array(2);
         writer.bulk_str(cursor);

@@ -13,7 +13,7 @@ use crate::observe::stats::{CommandStats, ShardStats};
 use crate::resp::Out;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 
-pub async fn slowlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn slowlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     if args.len() > 3 {
         return Err(Error::subcommand_syntax(&args));
@@ -22,7 +22,7 @@ pub async fn slowlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
 }
 
 /// Runs COMMANDLOG, which is SLOWLOG with the kind of log as the last argument.
-pub async fn commandlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn commandlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     log_command(&call, id, args.get(args.len() - 1)).await
 }
@@ -46,7 +46,7 @@ async fn log_command(call: &TaskCall, id: CommandId, kind: &[u8]) -> Result<Out,
     })
 }
 
-pub async fn latency(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn latency(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     match name {

@@ -16,7 +16,7 @@ mod keys;
 mod logs;
 mod migrate;
 mod pubsub;
-pub mod reconfigure;
+pub(super) mod reconfigure;
 mod replication;
 mod saving;
 mod sentinel;

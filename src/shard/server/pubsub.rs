@@ -28,7 +28,7 @@ const NOT_IN_BLOCK: Error = Error::text("ERR SSUBSCRIBE isn't allowed for a DENY
 
 /// Returns whether a RESP2 subscriber may use the command. The replies to other commands could not be distinguished
 /// from messages.
-pub fn is_for_subscribers(command: &Command) -> bool {
+pub(crate) fn is_for_subscribers(command: &Command) -> bool {
     match command.handler {
         Handler::Server(server) => matches!(
             server,
@@ -197,7 +197,7 @@ fn record_success(
 }
 
 /// Runs a PUBSUB subcommand.
-pub fn query(registry: &Registry, name: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+pub(super) fn query(registry: &Registry, name: &str, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
     match name {
         "numpat" => out.int(registry.names(Kind::Pattern).len() as i64),
         "channels" => return write_names(registry, Kind::Channel, args, out),

@@ -34,7 +34,7 @@ use crate::shard::{Env, Shard, ShardIo};
 const SHUTTING_DOWN_REPLY: &str = "ERR server is shutting down";
 
 /// Runs CONFIG SET, applying all pairs or none. On failure, returns the error reply.
-pub async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
+pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
     let set = with_config_lock(core, move |core| async move {
         let current = core.with(|shard, _| shard.env.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
@@ -113,7 +113,7 @@ pub(in crate::shard) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Resu
 }
 
 /// Records the node's primary in the configuration.
-pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>) {
+pub(crate) async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>) {
     let noted = with_config_lock(core, move |core| async move {
         let mut new = core.with(|shard, _| Config::clone(&shard.env.config));
         new.replicaof = primary;
@@ -124,7 +124,7 @@ pub async fn set_primary(core: &Rc<Core<Shard>>, primary: Option<PrimaryAddress>
 }
 
 /// Runs CONFIG REWRITE. On failure, returns the error reply.
-pub async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
+pub(crate) async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
     let written = with_config_lock(core, |core| async move {
         let current = core.with(|shard, _| with_users(&shard.env.config, &shard.access.users));
         config::rewrite(&current)

@@ -31,7 +31,7 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
 
 /// Returns the replication status. A replica has no link while it loads its files or changes its primary, and must not
 /// be reported as a primary then.
-pub async fn status(call: &TaskCall) -> Result<Status, Error> {
+pub(super) async fn status(call: &TaskCall) -> Result<Status, Error> {
     let mut status = ask_control(&call.core, ControlRequest::Status).await.ok_or(SHUTTING_DOWN)?;
     if status.link.is_none() {
         let down = |PrimaryAddress { host, port }| LinkStatus {
@@ -49,7 +49,7 @@ pub async fn status(call: &TaskCall) -> Result<Status, Error> {
 // REPLICAOF
 
 /// REPLICAOF host port | NO ONE
-pub async fn replica_of(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn replica_of(call: Rc<TaskCall>) -> Result<Out, Error> {
     let target = primary_address(&call.args())?;
     let now = status(&call).await?;
     if now.failover != Failover::None {
@@ -87,7 +87,7 @@ fn describe_caller(clients: &ClientTable, call: &TaskCall) -> String {
 }
 
 /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
-pub async fn failover(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn failover(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = commands::replication::failover(&call.args())?;
     let done = ask_control(&call.core, |answer| ControlRequest::FailOver { request, answer });
     done.await.ok_or(SHUTTING_DOWN)?.map_err(Error::text)?;
@@ -96,7 +96,7 @@ pub async fn failover(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 // ROLE
 
-pub async fn role(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn role(call: Rc<TaskCall>) -> Result<Out, Error> {
     let status = status(&call).await?;
     build_reply(call.proto, |out| {
         write_role(out, &status);
@@ -133,7 +133,7 @@ fn write_role(out: &mut Writer<'_>, status: &Status) {
 // REPLCONF, PSYNC, SYNC, WAIT and WAITAOF
 
 /// Runs REPLCONF, which records what a replica announces before its PSYNC.
-pub fn replconf(client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
+pub(super) fn replconf(client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
     let capabilities = client.identity.capabilities.get_or_insert_default();
     if commands::replication::replconf(capabilities, args)? == ReplconfReply::Ok {
         Writer::new(out, client.session.proto).ok();
@@ -142,7 +142,7 @@ pub fn replconf(client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome 
 }
 
 /// Runs PSYNC or SYNC by handing the connection to the control executor, which replies.
-pub fn psync(clients: &mut ClientTable, client: &mut Client, args: &Args<'_>) {
+pub(super) fn psync(clients: &mut ClientTable, client: &mut Client, args: &Args<'_>) {
     // As in Redis, a monitor already counts as a replica and gets no reply.
     if client.monitor {
         return;
@@ -191,7 +191,7 @@ impl Shard {
 }
 
 /// The arguments of WAIT or WAITAOF.
-pub struct Wait {
+pub(super) struct Wait {
     replicas: usize,
     place: Durability,
     /// 0 means no timeout.
@@ -199,7 +199,7 @@ pub struct Wait {
 }
 
 /// Parses WAIT numreplicas timeout.
-pub fn parse_wait(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
+pub(super) fn parse_wait(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
     if env.role.is_replica() {
         return Err(WAIT_ON_REPLICA);
     }
@@ -208,7 +208,7 @@ pub fn parse_wait(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
 }
 
 /// Parses WAITAOF numlocal numreplicas timeout.
-pub fn parse_wait_aof(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
+pub(super) fn parse_wait_aof(env: &Env, args: &Args<'_>) -> Result<Wait, Error> {
     let local = match int(args.get(1))? {
         0 => false,
         1 => true,
@@ -231,7 +231,7 @@ fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
 }
 
 /// Runs WAIT inside a block, where it reports the current count without waiting.
-pub async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (wanted, target) = call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.written_so_far(io)));
     wanted?;
     let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
@@ -240,7 +240,7 @@ pub async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 /// Runs WAITAOF inside a block, without waiting.
-pub async fn count_on_disks(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn count_on_disks(call: Rc<TaskCall>) -> Result<Out, Error> {
     let target = call.here(|shard, io| shard.written_so_far(io));
     let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
     let acknowledged = count.await.flatten().ok_or(WAITAOF_ON_REPLICA)?;

@@ -8,14 +8,14 @@ use crate::shard::control::{ControlRequest, SaveOrder};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 
 /// Runs SAVE. Unlike in Redis, other clients are served meanwhile.
-pub async fn save(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn save(call: Rc<TaskCall>) -> Result<Out, Error> {
     let saved = ask_control(&call.core, |answer| ControlRequest::SaveNow { reloads: false, answer });
     saved.await.ok_or(SHUTTING_DOWN)??;
     call.ok()
 }
 
 /// BGSAVE [SCHEDULE]
-pub async fn save_in_background(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn save_in_background(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let schedules = args.len() == 2 && args.is(1, "schedule");
     if args.len() > 1 && !schedules {
@@ -25,7 +25,7 @@ pub async fn save_in_background(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 /// BGREWRITEAOF
-pub async fn rewrite(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn rewrite(call: Rc<TaskCall>) -> Result<Out, Error> {
     begin(&call, SaveOrder::Rewrite).await
 }
 

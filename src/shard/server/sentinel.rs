@@ -9,17 +9,17 @@ use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control};
 
 /// Returns whether this process is a Sentinel: it has clients and no keys.
-pub fn is_sentinel(config: &Config) -> bool {
+pub(super) fn is_sentinel(config: &Config) -> bool {
     config.sentinel.is_some()
 }
 
 /// Runs SENTINEL, or another command that a Sentinel answers differently from a data node.
-pub async fn command(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn command(call: Rc<TaskCall>) -> Result<Out, Error> {
     ask(&call, call.args.clone()).await
 }
 
 /// Returns the Sentinel section of INFO.
-pub async fn info(call: &TaskCall) -> Result<String, Error> {
+pub(super) async fn info(call: &TaskCall) -> Result<String, Error> {
     let mut args = OwnedArgs::default();
     args.push(b"info");
     ask(call, args).await.map(|text| String::from_utf8_lossy(&text.buf).into_owned())

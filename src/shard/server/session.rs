@@ -21,7 +21,7 @@ const NO_PASSWORD: Error = Error::text(
     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
 );
 
-pub fn ping(client: &Client, args: &Args<'_>, out: &mut Out) -> Outcome {
+pub(super) fn ping(client: &Client, args: &Args<'_>, out: &mut Out) -> Outcome {
     let mut writer = Writer::new(out, client.session.proto);
     if client.subscribed && client.session.proto == Proto::Resp2 && args.len() <= 2 {
         writer.array(2);
@@ -37,24 +37,24 @@ pub fn ping(client: &Client, args: &Args<'_>, out: &mut Out) -> Outcome {
     Ok(())
 }
 
-pub fn time(client: &Client, out: &mut Out) -> Outcome {
+pub(super) fn time(client: &Client, out: &mut Out) -> Outcome {
     write_time(&mut Writer::new(out, client.session.proto), clock::unix_us());
     Ok(())
 }
 
-pub fn write_time(out: &mut Writer<'_>, now_us: u64) {
+pub(crate) fn write_time(out: &mut Writer<'_>, now_us: u64) {
     out.array(2);
     out.bulk_int((now_us / 1_000_000) as i64);
     out.bulk_int((now_us % 1_000_000) as i64);
 }
 
-pub fn select(config: &Config, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
+pub(super) fn select(config: &Config, client: &mut Client, args: &Args<'_>, out: &mut Out) -> Outcome {
     client.session.database = database(config.databases as usize, args.get(1))?;
     ok(client, out)
 }
 
 /// Returns the server mode that clients see.
-pub fn mode(config: &Config) -> Mode {
+pub(super) fn mode(config: &Config) -> Mode {
     match () {
         () if is_sentinel(config) => Mode::Sentinel,
         () if config.core_endpoints || config.cluster_enabled => Mode::Cluster,
@@ -63,7 +63,7 @@ pub fn mode(config: &Config) -> Mode {
 }
 
 /// Writes the reply `OK`.
-pub fn ok(client: &Client, out: &mut Out) -> Outcome {
+pub(super) fn ok(client: &Client, out: &mut Out) -> Outcome {
     Writer::new(out, client.session.proto).ok();
     Ok(())
 }
@@ -128,7 +128,7 @@ fn log_in(
 
 /// Logs in the user that a client's certificate names, without a password. If that user is missing or disabled, the
 /// client keeps its current user and ACL LOG gets an entry.
-pub fn log_in_as(authorizer: &mut Authorizer<'_>, client: &mut Client, user: &[u8]) -> bool {
+pub(crate) fn log_in_as(authorizer: &mut Authorizer<'_>, client: &mut Client, user: &[u8]) -> bool {
     let Some(known) = authorizer.users().get(user).filter(|known| known.is_enabled()) else {
         authorizer.deny(None, client, Denial::new(Reason::TlsCertificate, user, b""), Context::TopLevel);
         return false;

@@ -1,4 +1,4 @@
-//! Shutdown, by SHUTDOWN, SIGTERM or SIGINT.
+//! The SHUTDOWN command, and a shard's part in a shutdown. Signals arrive in `control/shutdown.rs`.
 //!
 //! First the control executor lets replicas catch up and writes the files. Then every shard stops accepting, ready
 //! replies are sent, and each executor exits after its tick.
@@ -15,7 +15,7 @@ use crate::shard::mesh::tasks::{TaskCall, ask_control};
 use crate::shard::scripts::check_no_busy_script;
 use crate::shard::{Message, Shard, ShardIo};
 
-pub async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(super) async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let has = |word: &str| (1..args.len()).any(|i| args.is(i, word));
     let known = |i: usize| ["save", "nosave", "now", "force", "failover", "abort"].iter().any(|word| args.is(i, word));
@@ -42,7 +42,7 @@ pub async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 impl Shard {
     /// Starts an orderly stop of all executors.
-    pub fn shut_down(&mut self, io: &mut ShardIo) {
+    pub(crate) fn shut_down(&mut self, io: &mut ShardIo) {
         if self.env.shared.stopping.swap(true, Ordering::SeqCst) {
             return;
         }
@@ -54,7 +54,7 @@ impl Shard {
     }
 
     /// Stops accepting connections, and stops the executor after this tick.
-    pub fn stop_serving(&mut self, io: &mut ShardIo) {
+    pub(crate) fn stop_serving(&mut self, io: &mut ShardIo) {
         io.retain_listeners(|_, _| false);
         self.stop();
         io.tick_again();

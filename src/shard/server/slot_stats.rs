@@ -7,7 +7,7 @@ use crate::shard::limits::SLOTS_COUNTED_PER_TURN;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::transaction::locks::{Claims, Mode};
 
-pub async fn slot_stats(call: &TaskCall) -> Result<Out, Error> {
+pub(super) async fn slot_stats(call: &TaskCall) -> Result<Out, Error> {
     let query = call.here(|shard, _| Query::parse(&call.args(), &shard.metrics.slots))?;
     let mut rows: Vec<Row> = query.slots.clone().map(|slot| Row { slot, ..Row::default() }).collect();
     call.here(|shard, _| rows.retain(|row| shard.cluster.serves_slot(&shard.env, row.slot)));

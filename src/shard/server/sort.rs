@@ -55,7 +55,7 @@ struct Task {
     writes: bool,
 }
 
-pub async fn sort(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn sort(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     call.make_room(id)?;
     let mut query = Query::of(name, &call.args())?;

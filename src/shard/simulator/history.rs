@@ -7,7 +7,7 @@ use super::world::{Peer, World};
 
 /// The commands that a client sent in one go, with their timing and reply.
 #[derive(Debug)]
-pub struct Operation {
+pub(super) struct Operation {
     pub commands: String,
     /// For a single command on one key: its client's shard and the key. Operations that share both are served in
     /// arrival order.
@@ -19,7 +19,7 @@ pub struct Operation {
 }
 
 impl Operation {
-    pub fn new(core: usize, commands: String, invoked: usize) -> Operation {
+    pub(super) fn new(core: usize, commands: String, invoked: usize) -> Operation {
         let mut words = commands.split(' ');
         let is_single = matches!(words.next(), Some("GET" | "SET" | "APPEND"));
         let way = words.next().filter(|_| is_single).map(|key| (core, key.to_owned()));
@@ -46,7 +46,7 @@ impl Operation {
 /// Checks that a single shard running these operations serially gives the same replies, each between its call and its
 /// return. `operations` are in call order, and `written` lists the writers in log order. The error describes the
 /// mismatch.
-pub fn check(operations: &[Operation], written: &[usize]) -> Result<(), String> {
+pub(super) fn check(operations: &[Operation], written: &[usize]) -> Result<(), String> {
     let world = World::new(1);
     let counts = |number: &usize| operations[*number].reply.is_some() || written.contains(number);
     let left = (0..operations.len()).filter(counts).collect();

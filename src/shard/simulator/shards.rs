@@ -33,7 +33,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    pub fn by(commands: impl Fn(&[String; 2]) -> String) -> Held {
+    pub(super) fn by(commands: impl Fn(&[String; 2]) -> String) -> Held {
         let mut world = World::new(2);
         let keys = [key(0, "k"), key(1, "k")];
         let holder = world.connect(0);

@@ -36,12 +36,12 @@ const QUIET_ROUNDS: usize = 3;
 
 /// A client, identified by its shard and socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub(super) struct Peer {
     pub core: usize,
     pub socket: SocketId,
 }
 
-pub struct World {
+pub(super) struct World {
     pub cores: Vec<Rc<Core<Shard>>>,
     /// The control executor's end of the message mesh.
     replication: ShardIo,
@@ -51,7 +51,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(shards: usize) -> World {
+    pub(super) fn new(shards: usize) -> World {
         clock::simulated::set_step(0);
         let shared = Arc::new(Shared::new(shards, random_hex(), std::sync::mpsc::channel().0));
         let commands = Arc::new(Commands::new());
@@ -73,7 +73,7 @@ impl World {
         world
     }
 
-    pub fn with<R>(&self, core: usize, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
+    pub(super) fn with<R>(&self, core: usize, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
         let now_ms = self.now_ms;
         self.cores[core].with(|shard, io| {
             shard.env.now_ms = now_ms;
@@ -83,7 +83,7 @@ impl World {
 
     // Clients
 
-    pub fn connect(&self, core: usize) -> Peer {
+    pub(super) fn connect(&self, core: usize) -> Peer {
         self.with(core, |shard, io| {
             let socket = io.reserve();
             let id = shard.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// Connects a client with a real socket that never produces events.
-    pub fn connect_without_events(&self, core: usize) -> (Peer, UnixStream) {
+    pub(super) fn connect_without_events(&self, core: usize) -> (Peer, UnixStream) {
         let (ours, theirs) = UnixStream::pair().expect("sockets");
         let peer = self.with(core, |shard, io| {
             let socket = io.attach(ours.into());
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Sends commands from a client, one per line.
-    pub fn send(&self, peer: Peer, lines: &str) {
+    pub(super) fn send(&self, peer: Peer, lines: &str) {
         self.with(peer.core, |shard, io| {
             shard.serve(io, peer.socket, |shard, io, connection| {
                 let bytes = lines.lines().map(|line| format!("{}\r\n", line.trim())).collect::<String>();
@@ -134,7 +134,7 @@ impl World {
     }
 
     /// Takes the replies that a client has received since the last call.
-    pub fn replies(&self, peer: Peer) -> String {
+    pub(super) fn replies(&self, peer: Peer) -> String {
         self.with(peer.core, |shard, _| {
             let Some(connection) = shard.clients.get_mut(peer.socket) else { return "(gone)".to_owned() };
             String::from_utf8_lossy(&std::mem::take(&mut connection.client.output.ready).buf).replace("\r\n", " ")
@@ -142,7 +142,7 @@ impl World {
     }
 
     /// Takes a client's replies once all its commands have been answered.
-    pub fn answer(&self, peer: Peer) -> Option<String> {
+    pub(super) fn answer(&self, peer: Peer) -> Option<String> {
         let is_served = self.with(peer.core, |shard, _| {
             shard.clients.get_mut(peer.socket).is_some_and(|Connection { input, client }| {
                 input.bytes.is_empty() && !client.paused_by.any() && client.output.replies.is_empty()
@@ -152,7 +152,7 @@ impl World {
     }
 
     /// Pretends that `bytes` of a client's output are waiting for it to read.
-    pub fn leave_unread(&self, peer: Peer, bytes: usize) {
+    pub(super) fn leave_unread(&self, peer: Peer, bytes: usize) {
         self.with(peer.core, |shard, _| {
             shard.with_connection(peer.socket, |shard, connection| {
                 connection.client.output.sending_bytes = bytes;
@@ -161,7 +161,7 @@ impl World {
         });
     }
 
-    pub fn hang_up(&self, peer: Peer) {
+    pub(super) fn hang_up(&self, peer: Peer) {
         self.with(peer.core, |shard, io| shard.close(io, peer.socket));
     }
 
@@ -169,7 +169,7 @@ impl World {
 
     /// Runs one tick of a shard, delivering up to `most` messages from each other executor. Returns whether anything
     /// happened.
-    pub fn tick(&mut self, core: usize, mut most: impl FnMut() -> usize) -> bool {
+    pub(super) fn tick(&mut self, core: usize, mut most: impl FnMut() -> usize) -> bool {
         let moved = self.with(core, |shard, io| {
             let mut moved = shard.clients.has_runnable();
             let before = shard.metrics.command_began();
@@ -190,12 +190,12 @@ impl World {
     }
 
     /// Returns whether a shard has messages or runnable clients.
-    pub fn is_due(&self, core: usize) -> bool {
+    pub(super) fn is_due(&self, core: usize) -> bool {
         self.with(core, |shard, io| shard.clients.has_runnable() || testing::has_mail(io))
     }
 
     /// Runs a shard's runnable tasks. Returns whether there were any.
-    pub fn run_tasks(&mut self, core: usize) -> bool {
+    pub(super) fn run_tasks(&mut self, core: usize) -> bool {
         let any = testing::run_tasks(&self.cores[core]);
         self.with(core, |shard, io| {
             shard.close_log(io);
@@ -230,7 +230,7 @@ impl World {
     }
 
     /// Runs ticks and tasks until nothing more happens.
-    pub fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         let mut quiet = 0;
         for _ in 0..1_000_000 {
             let mut moved = false;
@@ -252,7 +252,7 @@ impl World {
     }
 
     /// Starts making all shards replicas at one moment, as REPLICAOF does.
-    pub fn begin_demotion(&self) {
+    pub(super) fn begin_demotion(&self) {
         let core = self.cores[0].clone();
         self.cores[0].tasks.spawn(async move {
             let lock = lock_all(&core).await.expect("the node runs");
@@ -262,7 +262,7 @@ impl World {
     }
 
     /// Sets or lifts a memory limit that is always exceeded.
-    pub fn set_memory_pressure(&self, core: usize, pressed: bool) {
+    pub(super) fn set_memory_pressure(&self, core: usize, pressed: bool) {
         self.with(core, |shard, _| {
             let mut config = (*shard.env.config).clone();
             config.maxmemory = u64::from(pressed);
@@ -272,7 +272,7 @@ impl World {
 
     /// Starts a move to a random slot map from a random shard. The map often gives all slots to one shard, and pins
     /// some slots that have keys.
-    pub fn move_slots(&self, rng: &mut Rng) {
+    pub(super) fn move_slots(&self, rng: &mut Rng) {
         let mut ends: Vec<u16> =
             (1..self.cores.len()).map(|_| [0, SLOTS, rng.below(SLOTS.into()) as u16][rng.below(3)]).collect();
         ends.sort_unstable();
@@ -287,7 +287,7 @@ impl World {
         core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, Need::Required).await) });
     }
 
-    pub fn expire(&self, core: usize) {
+    pub(super) fn expire(&self, core: usize) {
         let now_ms = self.now_ms;
         self.with(core, |shard, io| while shard.expire_some(io, now_ms, 1000) {});
     }
@@ -295,7 +295,7 @@ impl World {
     // Inspecting the final state
 
     /// Returns all keys, including expired ones, with digests of their values.
-    pub fn data(&self) -> BTreeMap<(usize, String), String> {
+    pub(super) fn data(&self) -> BTreeMap<(usize, String), String> {
         let mut data = BTreeMap::new();
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| {
@@ -313,7 +313,7 @@ impl World {
     }
 
     /// Returns the data of a replica that has replayed the whole log.
-    pub fn data_of_replica(&self) -> BTreeMap<(usize, String), String> {
+    pub(super) fn data_of_replica(&self) -> BTreeMap<(usize, String), String> {
         let mut replica = World::new(1);
         replica.now_ms = self.now_ms;
         replica.with(0, |shard, io| {
@@ -335,7 +335,7 @@ impl World {
     }
 
     /// Returns the whole log as text, for failure messages.
-    pub fn logged(&self) -> String {
+    pub(super) fn logged(&self) -> String {
         let text = |batch: &LogBatch| String::from_utf8_lossy(&batch.bytes).replace("\r\n", " ");
         self.log.values().map(|batch| format!("{}: {}\n", batch.number, text(batch))).collect()
     }
@@ -345,7 +345,7 @@ impl World {
     }
 
     /// Asserts that no client waits, and no lock is held, without a reason.
-    pub fn assert_idle(&mut self, peers: &[Peer]) {
+    pub(super) fn assert_idle(&mut self, peers: &[Peer]) {
         // An existing stream may have nothing new for its waiters, so offer every key again and check that none is
         // served.
         let blocked = self.blocked_clients();
@@ -378,7 +378,7 @@ impl World {
         }
     }
 
-    pub fn any_shard(&self, rng: &mut Rng) -> usize {
+    pub(super) fn any_shard(&self, rng: &mut Rng) -> usize {
         rng.below(self.cores.len())
     }
 }

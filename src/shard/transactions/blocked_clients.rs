@@ -1,6 +1,7 @@
 //! The list of a shard's blocked clients, with their deadlines and the timer for the next one.
 //!
-//! The blocked command itself is stored in its client. [`blocking`](super::blocking) starts and ends the waits.
+//! The blocked command itself is stored in its client. [`blocking`](super::blocking) starts and ends the waits, and
+//! times them out when the timer fires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -22,7 +23,7 @@ const TIMER_AHEAD_MS: u64 = 250;
 
 /// The blocked clients of one shard.
 #[derive(Default)]
-pub struct BlockedClients {
+pub(crate) struct BlockedClients {
     /// The blocked clients, by serial number.
     sockets: BTreeMap<u64, SocketId>,
     /// The serial of the last client checked for a hang-up.
@@ -35,12 +36,12 @@ pub struct BlockedClients {
 }
 
 impl BlockedClients {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.sockets.len()
     }
 
     /// Returns the number of clients blocked with a timeout.
-    pub fn with_timeout(&self) -> usize {
+    pub(crate) fn with_timeout(&self) -> usize {
         self.deadlines.len()
     }
 
@@ -67,7 +68,7 @@ impl BlockedClients {
 
     /// Returns the next clients to check for a silent disconnect. Such a client could otherwise be served in place of a
     /// live one until the sweep finds it.
-    pub fn next_to_check(&mut self) -> Vec<SocketId> {
+    pub(crate) fn next_to_check(&mut self) -> Vec<SocketId> {
         let unchecked = (Bound::Excluded(self.last_checked), Bound::Unbounded);
         let next = self.sockets.range(unchecked).take(HANG_UP_CHECKS_PER_ROUND);
         let (serials, sockets): (Vec<u64>, Vec<SocketId>) = next.map(|(serial, socket)| (*serial, *socket)).unzip();
@@ -76,7 +77,7 @@ impl BlockedClients {
     }
 
     /// Sets a timer for the next timeout or the end of a pause, if that is soon.
-    pub fn set_timer(&mut self, env: &Env, pauses: &Pauses) {
+    pub(crate) fn set_timer(&mut self, env: &Env, pauses: &Pauses) {
         let deadline = self.deadlines.first().map(|(at, _)| *at);
         let end_of_pause = pauses.by_client().map(|pause| pause.until_ms);
         let Some(next) = deadline.into_iter().chain(end_of_pause).min() else { return };

@@ -30,12 +30,13 @@ use crate::transaction::coordinator::ShardSet;
 use crate::transaction::waiters::{KeyId, Turn, WaitCondition, Waiter};
 
 const UNBLOCKED: Error = Error::text("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-pub const NO_FILE: Error = Error::text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
+pub(crate) const NO_FILE: Error =
+    Error::text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
 const ROLE_CHANGED: Error =
     Error::text("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
 
 /// A request to a key's owner to register a blocked command for that key.
-pub struct WaitRequest {
+pub(crate) struct WaitRequest {
     turn: Turn,
     name: KeyId,
     key: Box<[u8]>,
@@ -64,7 +65,7 @@ fn wait_requests(
 }
 
 /// Records the number by which the control executor knows a client's WAIT, for cancelling it.
-pub fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, number: u64) {
+pub(crate) fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, number: u64) {
     let blocked = clients.get_mut(waiter.socket).and_then(|connection| connection.client.blocked.as_mut());
     match blocked.filter(|blocked| blocked.waiter == waiter) {
         Some(blocked) => blocked.ack_wait_id = Some(number),
@@ -74,14 +75,14 @@ pub fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, nu
 
 impl Transactions {
     /// On the owner: queues a blocked command for its keys. The caller updates the gates.
-    pub fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
+    pub(crate) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
         for WaitRequest { turn, name, key, want } in requests {
             self.waiters.wait(name, &key, turn, want);
         }
     }
 
     /// On the owner: removes a command from the queues of all its keys. The caller updates the gates.
-    pub fn remove_waiter(&mut self, waiter: Waiter) {
+    pub(crate) fn remove_waiter(&mut self, waiter: Waiter) {
         self.waiters.leave(waiter);
     }
 }
@@ -156,7 +157,7 @@ impl Shard {
 
     /// Ends a WAIT with the acknowledgements received, on success or at its timeout. `None` means that the node has
     /// stopped being a primary.
-    pub fn end_wait(&mut self, io: &mut ShardIo, waiter: Waiter, acknowledged: Option<Acknowledged>) {
+    pub(crate) fn end_wait(&mut self, io: &mut ShardIo, waiter: Waiter, acknowledged: Option<Acknowledged>) {
         self.with_connection(waiter.socket, |shard, connection| {
             let client = &mut connection.client;
             let Some(blocked) = client.blocked.as_mut().filter(|blocked| blocked.waiter == waiter) else { return };
@@ -279,7 +280,7 @@ impl Shard {
 
     /// Unblocks all clients because the node is becoming a replica. They are redirected, or get an error and are
     /// closed.
-    pub fn unblock_all(&mut self, io: &mut ShardIo) {
+    pub(crate) fn unblock_all(&mut self, io: &mut ShardIo) {
         for socket in self.transactions.blocked.sockets() {
             self.with_connection(socket, |shard, connection| {
                 let flags =

@@ -15,21 +15,21 @@ use crate::session::client::PauseReason;
 use crate::shard::{Notice, Shard, ShardIo};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScriptKind {
+pub(crate) enum ScriptKind {
     Eval,
     Function,
 }
 
 impl ScriptKind {
     /// Returns the command whose KILL subcommand ends such a script.
-    pub fn container(self) -> &'static str {
+    pub(crate) fn container(self) -> &'static str {
         match self {
             ScriptKind::Eval => "SCRIPT",
             ScriptKind::Function => "FUNCTION",
         }
     }
 
-    pub fn busy(self) -> Error {
+    pub(crate) fn busy(self) -> Error {
         let container = self.container();
         Error::with(format!(
             "BUSY Redis is busy running a script. You can only call {container} KILL or SHUTDOWN NOSAVE."

@@ -23,7 +23,7 @@ use crate::transaction::waiters::{KeyId, Turn};
 const KEY_IS_LOCKED: Error = Error::text("TRYAGAIN a key is locked");
 
 /// The work that runs once all locks are held.
-pub enum Work {
+pub(crate) enum Work {
     /// One command, in a batch of its own.
     Command { socket: SocketId, batch: Box<Batch> },
     /// The block of a client that has sent EXEC.
@@ -71,7 +71,7 @@ struct Transaction {
 
 /// This shard's transactions, by number.
 #[derive(Default)]
-pub struct InProgress {
+pub(crate) struct InProgress {
     slab: Slab<Transaction>,
     /// Transactions that hold all their locks and have not run yet.
     ready: Vec<usize>,
@@ -196,7 +196,7 @@ impl InProgress {
     }
 
     /// Returns the locks that a transaction holds, with their shards.
-    pub fn tickets_of(&self, number: usize) -> impl Iterator<Item = (usize, Ticket)> {
+    pub(crate) fn tickets_of(&self, number: usize) -> impl Iterator<Item = (usize, Ticket)> {
         self.slab[number].parts.iter().filter_map(|(shard, part)| Some((*shard, part.as_ref()?.ticket?)))
     }
 
@@ -227,7 +227,7 @@ impl InProgress {
     }
 
     /// Records a change to a borrowed key, which its owner processes when the key is returned.
-    pub fn note_for_owner(&mut self, env: &Env, number: usize, change: &Change, key: &[u8]) {
+    pub(crate) fn note_for_owner(&mut self, env: &Env, number: usize, change: &Change, key: &[u8]) {
         let owner = env.slots.shard_of(change.hash.slot);
         if let Some(part) = self.part(number, owner) {
             part.changes.push(change.db, change.hash, key, change.what);

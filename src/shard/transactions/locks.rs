@@ -18,10 +18,10 @@ use crate::transaction::locks::{Acquired, Claims, LockTable, Ticket};
 use crate::transaction::waiters::KeyId;
 
 /// A closure that runs on a shard when its lock is granted or refused.
-pub type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo, Outcome)>;
+pub(super) type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo, Outcome)>;
 
 /// A waiter for a lock on this shard.
-pub enum Waiter {
+pub(crate) enum Waiter {
     /// Commands that hit a lock, and the shard they came from. They run together once it is granted.
     Commands {
         from: usize,
@@ -51,7 +51,7 @@ impl Waiter {
 }
 
 #[derive(Default)]
-pub struct Locks {
+pub(crate) struct Locks {
     table: LockTable<Waiter>,
     /// Waiters that were granted a lock and have not resumed yet.
     granted: Vec<(Ticket, Waiter)>,
@@ -66,19 +66,19 @@ pub struct Locks {
 
 impl Locks {
     #[inline]
-    pub fn table(&self) -> &LockTable<Waiter> {
+    pub(crate) fn table(&self) -> &LockTable<Waiter> {
         &self.table
     }
 
     /// Returns whether a command with only local keys is free of lock conflicts.
-    pub fn are_free(&self, command: &Command, args: &Args<'_>, hasher: &Hasher) -> bool {
+    pub(crate) fn are_free(&self, command: &Command, args: &Args<'_>, hasher: &Hasher) -> bool {
         let mut free = true;
         for_each_lock(command, args, hasher, |key, mode| free = free && self.table.is_free(key, mode));
         free
     }
 
     /// Acquires locks now or later. The waiter resumes in [`Shard::run_granted`]. Returns its ticket if it has to wait.
-    pub fn acquire(
+    pub(crate) fn acquire(
         &mut self,
         gates: &mut Gates,
         counters: &mut Counters,
@@ -101,7 +101,7 @@ impl Locks {
 
     /// Acquires locks only if they are free now. The caller updates the gate before another command can run.
     #[inline]
-    pub fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
+    pub(crate) fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
         self.table.try_acquire(claims)
     }
 
@@ -118,7 +118,7 @@ impl Locks {
     }
 
     #[inline]
-    pub fn update_gate(&self, gates: &mut Gates) {
+    pub(crate) fn update_gate(&self, gates: &mut Gates) {
         gates.locks = !self.table.is_idle();
     }
 
@@ -190,7 +190,7 @@ impl Locks {
     // Locks of busy scripts
 
     /// Marks a lock as held by a busy script, until it is released.
-    pub fn mark_busy(&mut self, ticket: Ticket, kind: ScriptKind) {
+    pub(crate) fn mark_busy(&mut self, ticket: Ticket, kind: ScriptKind) {
         self.busy.insert(ticket, kind);
     }
 

@@ -19,24 +19,24 @@
 //! - Only this folder changes the holders of and waiters for a key.
 
 mod blocked_clients;
-pub mod blocking;
-pub mod busy;
+pub(super) mod blocking;
+pub(super) mod busy;
 mod cross_shard;
 mod in_progress;
 mod locks;
-pub mod multi;
+pub(super) mod multi;
 mod placement;
 mod postponed;
-pub mod ready_keys;
+pub(super) mod ready_keys;
 mod rounds;
-pub mod watch;
+pub(super) mod watch;
 mod whole_node;
 
 use std::ops::Range;
 
-pub use in_progress::Work;
-pub use locks::Waiter;
-pub use rounds::Rounds;
+pub(super) use in_progress::Work;
+pub(super) use locks::Waiter;
+pub(super) use rounds::Rounds;
 
 use super::Shard;
 use super::pipeline::admission::Gates;
@@ -48,7 +48,7 @@ use crate::transaction::waiters::{MovedQueue, WaiterTable};
 use crate::transaction::watch::{MovedVersions, WatchTable};
 
 #[derive(Default)]
-pub struct Transactions {
+pub(super) struct Transactions {
     // As the owner of keys
     pub locks: locks::Locks,
     watches: WatchTable,
@@ -67,24 +67,24 @@ pub struct Transactions {
 impl Transactions {
     /// Returns the lock table, for queries.
     #[inline]
-    pub fn locks(&self) -> &LockTable<Waiter> {
+    pub(super) fn locks(&self) -> &LockTable<Waiter> {
         self.locks.table()
     }
 
-    pub fn watches(&self) -> &WatchTable {
+    pub(super) fn watches(&self) -> &WatchTable {
         &self.watches
     }
 
-    pub fn waiters(&self) -> &WaiterTable {
+    pub(super) fn waiters(&self) -> &WaiterTable {
         &self.waiters
     }
 
-    pub fn blocked(&self) -> &blocked_clients::BlockedClients {
+    pub(super) fn blocked(&self) -> &blocked_clients::BlockedClients {
         &self.blocked
     }
 
     /// Returns whether nothing is in progress except `allowed` transactions.
-    pub fn is_idle_except(&self, allowed: usize) -> bool {
+    pub(super) fn is_idle_except(&self, allowed: usize) -> bool {
         self.in_progress.len() == allowed
             && !self.has_runnable()
             && self.postponed.is_empty()
@@ -100,19 +100,19 @@ impl Transactions {
     }
 
     /// Postpones a batch that has not requested any lock until the pause ends.
-    pub fn postpone_batch(&mut self, from: usize, batch: Box<Batch>) {
+    pub(super) fn postpone_batch(&mut self, from: usize, batch: Box<Batch>) {
         self.postponed.add_batch(self.locks.next_arrival(), from, batch);
     }
 
     /// Lets all requests that were deferred for a long script queue for their locks.
-    pub fn queue_deferred(&mut self, gates: &mut Gates, counters: &mut Counters) {
+    pub(super) fn queue_deferred(&mut self, gates: &mut Gates, counters: &mut Counters) {
         self.whole_node.stop_deferring();
         self.locks.queue_deferred(gates, counters);
     }
 
     /// Marks the watched keys of a database that is being flushed or swapped as modified, if they exist before or
     /// after.
-    pub fn touch_watched_keys(&mut self, keyspace: &Keyspace, db: usize, other: Option<usize>) {
+    pub(super) fn touch_watched_keys(&mut self, keyspace: &Keyspace, db: usize, other: Option<usize>) {
         for hash in self.watches.in_database(db) {
             let there = |db: usize| keyspace.has_hash(db, hash);
             if there(db) || other.is_some_and(there) {
@@ -122,23 +122,23 @@ impl Transactions {
     }
 
     /// Marks a key as modified, so that EXEC fails for the clients that watch it.
-    pub fn note_modified(&mut self, database: usize, hash: KeyHash) {
+    pub(super) fn note_modified(&mut self, database: usize, hash: KeyHash) {
         self.watches.modified(database, hash);
     }
 
     /// Marks every watched key of a database as modified.
-    pub fn note_all_modified(&mut self, database: usize) {
+    pub(super) fn note_all_modified(&mut self, database: usize) {
         for hash in self.watches.in_database(database) {
             self.watches.modified(database, hash);
         }
     }
 
     /// Removes the waiters and watches for keys in slots that move to another shard.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> (Vec<MovedQueue>, MovedVersions) {
+    pub(super) fn take_slots(&mut self, slots: &Range<u16>) -> (Vec<MovedQueue>, MovedVersions) {
         (self.waiters.take_slots(slots), self.watches.take_slots(slots))
     }
 
-    pub fn insert_moved(&mut self, queues: Vec<MovedQueue>, versions: MovedVersions) {
+    pub(super) fn insert_moved(&mut self, queues: Vec<MovedQueue>, versions: MovedVersions) {
         self.waiters.insert_moved(queues);
         self.watches.insert_moved(versions);
     }

@@ -40,7 +40,7 @@ use crate::transaction::watch::Watched;
 const EXEC_WITHOUT: Error = Error::text("ERR EXEC without MULTI");
 const DISCARD_WITHOUT: Error = Error::text("ERR DISCARD without MULTI");
 const ABORTED: Error = Error::text("EXECABORT Transaction discarded because of previous errors.");
-pub const NOT_IN_BLOCK: Error = Error::text("ERR Command not allowed inside a transaction");
+pub(crate) const NOT_IN_BLOCK: Error = Error::text("ERR Command not allowed inside a transaction");
 
 /// Runs MULTI.
 fn begin_block(batches: &mut Batches, client: &mut Client) {
@@ -53,7 +53,7 @@ fn begin_block(batches: &mut Batches, client: &mut Client) {
 }
 
 /// Ends MULTI without running anything.
-pub fn forget_block(batches: &mut Batches, client: &mut Client) -> Option<()> {
+pub(crate) fn forget_block(batches: &mut Batches, client: &mut Client) -> Option<()> {
     client.session.modes.in_multi = false;
     let multi = client.block.queued.take()?;
     batches.recycle(multi.batch);
@@ -458,7 +458,7 @@ impl Shard {
 }
 
 /// Returns the EXECABORT reply for an EXEC that was itself refused.
-pub fn aborted_by(error: &Error) -> Error {
+pub(crate) fn aborted_by(error: &Error) -> Error {
     let text = error.message();
     Error::concat(&[b"EXECABORT Transaction discarded because of: ", text.strip_prefix(b"ERR ").unwrap_or(text)])
 }
@@ -550,7 +550,7 @@ fn mute(client: &mut Client, start: ReplyStart) {
 
 /// Returns whether the client's output must be held, because the reply of its running block may be replaced.
 #[cold]
-pub fn holds_tentative_reply(client: &mut Client) -> bool {
+pub(crate) fn holds_tentative_reply(client: &mut Client) -> bool {
     let fits = client.written_bytes() <= TENTATIVE_REPLY_BYTES;
     let Some(tentative) = client.block.running.as_mut().and_then(|running| running.tentative.as_mut()) else {
         return false;

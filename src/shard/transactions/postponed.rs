@@ -37,7 +37,7 @@ enum Postponed {
 
 /// All postponed work on one shard.
 #[derive(Default)]
-pub struct PostponedQueue {
+pub(crate) struct PostponedQueue {
     /// The work by arrival number, which is shared with this shard's lock requests.
     waiting: BTreeMap<u64, Postponed>,
     /// The connections that have postponed commands, with their shards.
@@ -46,18 +46,18 @@ pub struct PostponedQueue {
 
 impl PostponedQueue {
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Returns whether a connection of shard `from` has postponed commands here.
-    pub fn has_commands_of(&self, from: usize, socket: SocketId) -> bool {
+    pub(crate) fn has_commands_of(&self, from: usize, socket: SocketId) -> bool {
         self.senders.contains(&(from, socket))
     }
 
     /// Returns whether otherwise runnable commands must wait for a pause to end.
     #[inline]
-    pub fn must_wait(&self, env: &Env, gates: &Gates, from: usize, requests: &[Request]) -> bool {
+    pub(crate) fn must_wait(&self, env: &Env, gates: &Gates, from: usize, requests: &[Request]) -> bool {
         gates.paused
             && (traits_of(env, requests).may_propagate()
                 || requests.iter().any(|request| self.has_commands_of(from, request.origin.socket)))

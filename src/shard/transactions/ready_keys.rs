@@ -26,7 +26,7 @@ use crate::transaction::checkout::{CheckOut, Plan};
 use crate::transaction::waiters::{KeyId, Turn};
 
 /// A ready key on its way to a waiter and back.
-pub struct ReadyKey {
+pub(crate) struct ReadyKey {
     turn: Turn,
     /// Further waiters served in the same visit. All of them only read.
     readers: Vec<Turn>,
@@ -37,7 +37,7 @@ pub struct ReadyKey {
 }
 
 /// A waiter's turn on its own shard, with the key available.
-pub struct Serving {
+pub(crate) struct Serving {
     turn: Turn,
     name: KeyId,
     /// The borrowed key, or `None` if this shard owns it.
@@ -46,7 +46,7 @@ pub struct Serving {
 
 impl Serving {
     /// Returns the turn for a key that another shard offers.
-    pub fn of(offer: Box<ReadyKey>) -> Serving {
+    pub(crate) fn of(offer: Box<ReadyKey>) -> Serving {
         Serving { turn: offer.turn, name: offer.name, offer: Some(offer) }
     }
 

@@ -20,7 +20,7 @@ use crate::transaction::waiters::{KeyId, WaiterTable};
 
 /// The rounds in progress on one shard.
 #[derive(Default)]
-pub struct ReadyKeys {
+pub(super) struct ReadyKeys {
     /// The lock under which each round holds its key.
     locks: HashMap<KeyId, Ticket>,
     /// Number of rounds running under each lock.
@@ -61,7 +61,7 @@ impl Names {
 impl ReadyKeys {
     /// Returns whether no locked key is reserved for a waiter.
     #[inline]
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.rounds_of.is_empty() && self.unclaimed.is_empty()
     }
 
@@ -91,7 +91,7 @@ fn claims(name: KeyId) -> Claims {
 }
 
 /// The borrows needed to check whether a key is ready and to lock it for a round.
-pub struct Rounds<'a> {
+pub(crate) struct Rounds<'a> {
     env: &'a Env,
     keyspace: &'a Keyspace,
     pauses: &'a Pauses,
@@ -104,7 +104,7 @@ pub struct Rounds<'a> {
 
 impl<'a> Rounds<'a> {
     #[inline]
-    pub fn new(
+    pub(crate) fn new(
         transactions: &'a mut Transactions,
         env: &'a Env,
         keyspace: &'a Keyspace,
@@ -117,7 +117,7 @@ impl<'a> Rounds<'a> {
     }
 
     /// Reserves a changed key for its waiters, if the change made it ready.
-    pub fn key_changed(&mut self, db: usize, hash: KeyHash) {
+    pub(crate) fn key_changed(&mut self, db: usize, hash: KeyHash) {
         let name = KeyId::new(db, hash);
         if !self.is_ready(name) {
             return;
@@ -141,7 +141,7 @@ impl<'a> Rounds<'a> {
     }
 
     /// Rechecks every awaited key of a database whose contents were replaced.
-    pub fn database_changed(&mut self, db: usize) {
+    pub(crate) fn database_changed(&mut self, db: usize) {
         for name in self.waiters.in_database(db) {
             self.key_changed(name.db, name.key_hash());
         }
@@ -149,7 +149,7 @@ impl<'a> Rounds<'a> {
 
     /// Releases a lock, unless blocked clients must be served under it first.
     #[inline]
-    pub fn release_lock(&mut self, ticket: Ticket) {
+    pub(crate) fn release_lock(&mut self, ticket: Ticket) {
         if self.ready_keys.is_idle() || !self.claim_ready(ticket) {
             self.locks.release(self.gates, ticket);
         }
@@ -199,7 +199,7 @@ impl<'a> Rounds<'a> {
     }
 
     /// Queues the keys that became ready during a pause for their locks.
-    pub fn unpark(&mut self) {
+    pub(crate) fn unpark(&mut self) {
         for name in self.ready_keys.parked.take() {
             self.queue_round(name);
         }

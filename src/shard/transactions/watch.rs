@@ -171,7 +171,7 @@ async fn watch_everywhere(call: Rc<TaskCall>, new: Vec<Watched>) -> Result<Out, 
     call.ok()
 }
 
-pub async fn swap_db(call: Rc<TaskCall>) -> Result<Out, Error> {
+pub(crate) async fn swap_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let index = |i: usize, what: &'static str| {
         parse_i64(args.get(i)).and_then(|n| i32::try_from(n).ok()).ok_or(Error::text(what))

@@ -27,7 +27,7 @@ use crate::transaction::locks::Mode;
 
 /// This shard's requests for the whole-node lock.
 #[derive(Default)]
-pub struct WholeNodeQueue {
+pub(crate) struct WholeNodeQueue {
     current: Option<usize>,
     /// The requests that have not begun their transactions.
     waiting: VecDeque<(Parts, Work)>,
@@ -37,7 +37,7 @@ pub struct WholeNodeQueue {
 
 impl WholeNodeQueue {
     /// Returns this shard's transaction that holds, or is acquiring, the whole-node lock.
-    pub fn current(&self) -> Option<usize> {
+    pub(crate) fn current(&self) -> Option<usize> {
         self.current
     }
 

@@ -18,7 +18,7 @@ use crate::tracking::Readers;
 
 /// Returns the lock table's identifier for a key. It ignores the database, because a few commands access a database
 /// other than the client's.
-pub fn lock_key(hash: KeyHash) -> LockKey {
+pub(crate) fn lock_key(hash: KeyHash) -> LockKey {
     LockKey { db: 0, slot: hash.slot, hash: hash.hash }
 }
 
@@ -187,7 +187,7 @@ impl CheckOut {
 }
 
 /// The check-out request for each participating shard.
-pub type Parts = Vec<(usize, Box<CheckOut>)>;
+pub(crate) type Parts = Vec<(usize, Box<CheckOut>)>;
 
 /// A builder that groups the keys of a transaction into one check-out per shard.
 pub struct Plan {
@@ -285,7 +285,7 @@ impl From<Plan> for Parts {
 /// A command that writes any key also claims its source keys exclusively, because replicas re-execute the command and
 /// read the sources again. Under a shared claim, a source that expires meanwhile could not be deleted, so it would be
 /// invisible here but visible on the replica.
-pub fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl FnMut(usize, &[u8], bool)) {
+pub(crate) fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl FnMut(usize, &[u8], bool)) {
     let Ok(keys) = keys::keys(command, args) else { return };
     let writes = command.flags.has(Flags::WRITE);
     // PFCOUNT caches its result in the value.
@@ -309,7 +309,7 @@ pub fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl
 }
 
 /// Calls `f` with the lock that a command needs on each of its keys.
-pub fn for_each_lock(command: &Command, args: &Args<'_>, hasher: &Hasher, mut f: impl FnMut(LockKey, Mode)) {
+pub(crate) fn for_each_lock(command: &Command, args: &Args<'_>, hasher: &Hasher, mut f: impl FnMut(LockKey, Mode)) {
     for_each_claim(command, args, 0, |_, key, changes| f(lock_key(hasher.hash(key)), mode(changes)));
 }
 

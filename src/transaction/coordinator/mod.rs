@@ -17,7 +17,7 @@ mod tests;
 
 /// An action for the driver to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Request this shard's locks and entries without waiting. The shard grants or refuses them.
     Try(usize),
     /// Request this shard's locks and entries. The shard answers once it can grant them.
@@ -34,7 +34,7 @@ pub enum Action {
 
 /// A shard's answer to a request. [`Action::Wait`] is refused only if the wait was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     Granted,
     Refused,
 }
@@ -54,7 +54,7 @@ enum Phase {
 }
 
 #[derive(Debug)]
-pub struct Coordinator {
+pub(crate) struct Coordinator {
     participants: ShardSet,
     granted: ShardSet,
     phase: Phase,
@@ -66,7 +66,7 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Starts a transaction. This method and the other event methods append to `actions`.
-    pub fn start(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
+    pub(crate) fn start(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
         let unanswered = participants.len();
         let mut coordinator = Coordinator {
             participants,
@@ -86,24 +86,21 @@ impl Coordinator {
 
     /// Starts a transaction that never waits, for a caller that holds other locks. If a shard refuses, it finishes
     /// without running.
-    pub fn start_trying(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
+    pub(crate) fn start_trying(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
         debug_assert!(!participants.is_empty());
         actions.extend(participants.iter().map(Action::Try));
         let phase = Phase::Trying { unanswered: participants.len() };
         Coordinator { participants, granted: ShardSet::default(), phase, aborted: false, never_waits: true }
     }
 
-    pub fn participants(&self) -> &ShardSet {
-        &self.participants
-    }
-
     /// Returns the shards that have granted their locks and entries.
-    pub fn granted(&self) -> &ShardSet {
+    #[cfg(test)]
+    pub(crate) fn granted(&self) -> &ShardSet {
         &self.granted
     }
 
     /// Handles a shard's answer. Panics if the shard was not asked.
-    pub fn answer(&mut self, shard: usize, answer: Answer, actions: &mut Vec<Action>) {
+    pub(crate) fn answer(&mut self, shard: usize, answer: Answer, actions: &mut Vec<Action>) {
         let expected = self.participants.contains(shard) && !self.granted.contains(shard);
         assert!(expected, "shard {shard} answered without being asked");
         match &mut self.phase {
@@ -130,19 +127,19 @@ impl Coordinator {
     }
 
     /// Reports that the handlers have run, and checks the entries in.
-    pub fn ran(&mut self, actions: &mut Vec<Action>) {
+    pub(crate) fn ran(&mut self, actions: &mut Vec<Action>) {
         assert_eq!(self.phase, Phase::Running, "the handlers run only after Action::Run");
         self.finish(Action::CheckIn, actions);
     }
 
     /// Aborts the transaction because the client disconnected. Outstanding answers are awaited, then everything is
     /// given back without running. Handlers that have already started run to completion.
-    pub fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         self.aborted = true;
     }
 
     /// Returns the shard that the transaction is waiting for, if any.
-    pub fn waits_for(&self) -> Option<usize> {
+    pub(crate) fn waits_for(&self) -> Option<usize> {
         match self.phase {
             Phase::Waiting { shard } => Some(shard),
             Phase::Trying { .. } | Phase::Running | Phase::Over => None,
@@ -191,7 +188,7 @@ impl Coordinator {
 
 /// A bit set of shards. The first 64 need no allocation.
 #[derive(Clone, Debug, Default)]
-pub struct ShardSet {
+pub(crate) struct ShardSet {
     low: u64,
     /// The bits for shard 64 and above.
     high: Vec<u64>,
@@ -200,7 +197,7 @@ pub struct ShardSet {
 const BITS: usize = u64::BITS as usize;
 
 impl ShardSet {
-    pub fn insert(&mut self, shard: usize) {
+    pub(crate) fn insert(&mut self, shard: usize) {
         let word = match (shard / BITS).checked_sub(1) {
             None => &mut self.low,
             Some(at) => {
@@ -213,20 +210,20 @@ impl ShardSet {
         *word |= 1 << (shard % BITS);
     }
 
-    pub fn contains(&self, shard: usize) -> bool {
+    pub(crate) fn contains(&self, shard: usize) -> bool {
         self.words().nth(shard / BITS).is_some_and(|word| word >> (shard % BITS) & 1 == 1)
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.words().map(|word| word.count_ones() as usize).sum()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.words().all(|word| word == 0)
     }
 
     /// Iterates over the shards in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = usize> + '_ {
         self.words().enumerate().flat_map(|(at, word)| {
             let following = |rest: &u64| rest.checked_sub(1).map(|less| rest & less);
             std::iter::successors(Some(word), following)

@@ -164,7 +164,7 @@ impl Ticket {
 
 /// The immediate result of a lock request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Acquired<W> {
+pub(crate) enum Acquired<W> {
     /// The request holds all its locks.
     Now(Ticket, W),
     /// The request is queued. A later release or cancellation grants it.
@@ -231,7 +231,7 @@ struct Request<W> {
 /// The capacity for requests, keys and claims that is retained when the table becomes idle.
 const RETAINED_CAPACITY: usize = 1024;
 
-pub struct LockTable<W> {
+pub(crate) struct LockTable<W> {
     keys: HashMap<LockKey, KeyLock, BuildHasherDefault<PassThroughHasher>>,
     requests: Vec<Request<W>>,
     free: Vec<u32>,
@@ -250,7 +250,7 @@ impl<W> Default for LockTable<W> {
 }
 
 impl<W> LockTable<W> {
-    pub fn new() -> LockTable<W> {
+    pub(crate) fn new() -> LockTable<W> {
         LockTable {
             keys: HashMap::default(),
             requests: Vec::new(),
@@ -264,31 +264,28 @@ impl<W> LockTable<W> {
 
     /// Returns whether no request holds or waits for a lock.
     #[inline]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.active == 0
     }
 
     /// Returns the number of requests that hold or wait for locks.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.active
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.active == 0
-    }
-
     /// Returns the number of waiting requests.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting
     }
 
     /// Returns the number of keys that are individually locked or awaited.
-    pub fn keys(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn keys(&self) -> usize {
         self.keys.len()
     }
 
     /// Allocates the next arrival number, so that another event can be ordered among the requests.
-    pub fn next_arrival(&mut self) -> u64 {
+    pub(crate) fn next_arrival(&mut self) -> u64 {
         self.arrivals += 1;
         self.arrivals
     }
@@ -296,7 +293,7 @@ impl<W> LockTable<W> {
     /// Returns whether a request for only this key would be granted immediately, because no conflicting request holds
     /// it or waits for it.
     #[inline]
-    pub fn is_free(&self, key: LockKey, mode: Mode) -> bool {
+    pub(crate) fn is_free(&self, key: LockKey, mode: Mode) -> bool {
         if self.is_idle() {
             return true;
         }
@@ -305,30 +302,30 @@ impl<W> LockTable<W> {
     }
 
     /// Returns whether `ticket` is granted and holds this key exclusively, individually or through the whole shard.
-    pub fn covers(&self, ticket: Ticket, key: LockKey) -> bool {
+    pub(crate) fn covers(&self, ticket: Ticket, key: LockKey) -> bool {
         let Some(request) = self.request(ticket).filter(|request| request.missing == 0) else { return false };
         let named = || request.keys.binary_search_by(|(own, _)| key.cmp(own)).map(|at| request.keys[at].1);
         request.scope.whole == Some(Mode::Exclusive) || named() == Ok(Mode::Exclusive)
     }
 
     /// Returns whether any request holds this key exclusively, individually or through the whole shard.
-    pub fn is_exclusive(&self, key: LockKey) -> bool {
+    pub(crate) fn is_exclusive(&self, key: LockKey) -> bool {
         self.keys.get(&key).is_some_and(|lock| lock.writer) || self.is_shard_exclusive()
     }
 
     /// Returns whether any request holds the whole shard exclusively.
-    pub fn is_shard_exclusive(&self) -> bool {
+    pub(crate) fn is_shard_exclusive(&self) -> bool {
         let holds = |request: &Request<W>| request.missing == 0 && request.scope.whole == Some(Mode::Exclusive);
         self.whole.iter().any(|place| holds(&self.requests[*place as usize]))
     }
 
     /// Returns whether a request has not been released or cancelled yet.
-    pub fn contains(&self, ticket: Ticket) -> bool {
+    pub(crate) fn contains(&self, ticket: Ticket) -> bool {
         self.request(ticket).is_some()
     }
 
     /// Iterates over the requests that wait for `ticket`, which may itself be waiting.
-    pub fn waiting_for(&self, ticket: Ticket) -> impl Iterator<Item = (Ticket, &W)> {
+    pub(crate) fn waiting_for(&self, ticket: Ticket) -> impl Iterator<Item = (Ticket, &W)> {
         self.requests.iter().enumerate().filter_map(move |(index, request)| {
             let (first, waiter) = (self.request(ticket)?, request.waiter.as_ref()?);
             let arrival = request.arrival.filter(|arrival| *arrival > ticket.arrival)?;
@@ -342,7 +339,7 @@ impl<W> LockTable<W> {
     }
 
     /// Acquires all locks or none. Never waits, and never overtakes a waiting request.
-    pub fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
+    pub(crate) fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
         let free = self.is_idle()
             || self.whole_shard_conflicts(claims.scope()) == 0
                 && claims.keys.iter().all(|(key, mode)| self.is_key_free(*key, *mode));
@@ -358,7 +355,7 @@ impl<W> LockTable<W> {
     }
 
     /// Acquires all locks immediately, or queues for them. `waiter` is returned with the grant.
-    pub fn acquire(&mut self, claims: &Claims, waiter: W) -> Acquired<W> {
+    pub(crate) fn acquire(&mut self, claims: &Claims, waiter: W) -> Acquired<W> {
         let ticket = self.enter(claims);
         let request = &mut self.requests[ticket.index as usize];
         if request.missing == 0 {
@@ -371,7 +368,7 @@ impl<W> LockTable<W> {
 
     /// Releases a granted request's locks. Requests that are granted as a result are appended to `granted` in arrival
     /// order. Panics if the ticket is not a granted request, because that would release another request's locks.
-    pub fn release(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) {
+    pub(crate) fn release(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) {
         let request = self.request(ticket).expect("a lock is released once");
         assert!(request.waiter.is_none(), "a request that waits is cancelled, not released");
         self.leave(ticket, granted);
@@ -379,7 +376,7 @@ impl<W> LockTable<W> {
 
     /// Cancels a waiting request and grants any requests that waited only for it. Returns `None` if the request is not
     /// waiting: it has been granted and must be released instead.
-    pub fn cancel(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) -> Option<W> {
+    pub(crate) fn cancel(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) -> Option<W> {
         self.request(ticket)?.waiter.as_ref()?;
         self.waiting -= 1;
         self.leave(ticket, granted)

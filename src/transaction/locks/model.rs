@@ -3,7 +3,7 @@
 
 use super::{Claims, Mode, Ticket};
 
-pub struct Model {
+pub(super) struct Model {
     requests: Vec<ModelRequest>,
 }
 
@@ -14,7 +14,7 @@ struct ModelRequest {
 }
 
 /// Returns whether two requests cannot hold their locks at the same time.
-pub fn conflict(a: &Claims, b: &Claims) -> bool {
+pub(super) fn conflict(a: &Claims, b: &Claims) -> bool {
     let writes = |claims: &Claims| {
         claims.whole == Some(Mode::Exclusive) || claims.keys.iter().any(|(_, mode)| *mode == Mode::Exclusive)
     };
@@ -30,17 +30,17 @@ pub fn conflict(a: &Claims, b: &Claims) -> bool {
 }
 
 impl Model {
-    pub fn new() -> Model {
+    pub(super) fn new() -> Model {
         Model { requests: Vec::new() }
     }
 
     /// Returns whether a new request would have to wait.
-    pub fn would_wait(&self, claims: &Claims) -> bool {
+    pub(super) fn would_wait(&self, claims: &Claims) -> bool {
         self.requests.iter().any(|known| conflict(claims, &known.claims))
     }
 
     /// Adds a request and returns whether it is granted immediately.
-    pub fn enter(&mut self, ticket: Ticket, claims: &Claims) -> bool {
+    pub(super) fn enter(&mut self, ticket: Ticket, claims: &Claims) -> bool {
         assert!(self.requests.iter().all(|known| known.ticket != ticket), "each ticket names one request");
         let granted = !self.would_wait(claims);
         self.requests.push(ModelRequest { ticket, claims: claims.clone(), granted });
@@ -48,7 +48,7 @@ impl Model {
     }
 
     /// Removes a request and returns the requests that are granted as a result, in order.
-    pub fn leave(&mut self, ticket: Ticket) -> Vec<Ticket> {
+    pub(super) fn leave(&mut self, ticket: Ticket) -> Vec<Ticket> {
         let at = self.requests.iter().position(|known| known.ticket == ticket).expect("a request leaves once");
         self.requests.remove(at);
         let mut granted = Vec::new();
@@ -63,11 +63,11 @@ impl Model {
         granted
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.requests.len()
     }
 
-    pub fn waiting(&self) -> usize {
+    pub(super) fn waiting(&self) -> usize {
         self.requests.iter().filter(|known| !known.granted).count()
     }
 }

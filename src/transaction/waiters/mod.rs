@@ -47,7 +47,7 @@ impl KeyId {
 
 /// The identifier of a blocked command: its client and a serial number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Waiter {
+pub(crate) struct Waiter {
     pub shard: usize,
     pub socket: SocketId,
     /// A number that the client's shard never reuses.
@@ -56,7 +56,7 @@ pub struct Waiter {
 
 /// A waiter whose turn it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turn {
+pub(crate) struct Turn {
     pub waiter: Waiter,
     /// The index of the key among the command's arguments.
     pub argument: usize,
@@ -64,7 +64,7 @@ pub struct Turn {
 
 /// The condition that a blocked command waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WaitCondition {
+pub(crate) struct WaitCondition {
     pub kind: Kind,
     /// Whether the command is also served when the key is deleted or changes type.
     pub wakes_when_gone: bool,
@@ -105,19 +105,19 @@ impl Queue {
 }
 
 /// The queue of a key that is moving to another shard.
-pub struct MovedQueue {
+pub(crate) struct MovedQueue {
     name: KeyId,
     queue: Queue,
 }
 
 impl MovedQueue {
-    pub fn name(&self) -> KeyId {
+    pub(crate) fn name(&self) -> KeyId {
         self.name
     }
 }
 
 #[derive(Default)]
-pub struct WaiterTable {
+pub(crate) struct WaiterTable {
     queues: HashMap<KeyId, Queue>,
     /// For each waiter, the queues that it is in and its arrival number in each.
     positions: HashMap<Waiter, Vec<(KeyId, u64)>>,
@@ -126,24 +126,24 @@ pub struct WaiterTable {
 
 impl WaiterTable {
     /// Returns whether there are no waiters and no active rounds.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
     /// Returns the number of keys that have waiters.
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.queues.values().filter(|queue| !queue.waiting.is_empty()).count()
     }
 
     /// Returns the number of keys with a waiter that is also served when the key is deleted.
-    pub fn keys_woken_by_deletion(&self) -> usize {
+    pub(crate) fn keys_woken_by_deletion(&self) -> usize {
         let is_one = |queue: &&Queue| queue.waiting.values().any(|waiting| waiting.want.wakes_when_gone);
         self.queues.values().filter(is_one).count()
     }
 
     /// Queues a command for a key. All keys of one command must be added consecutively. If several arguments name the
     /// same key, the first one counts.
-    pub fn wait(&mut self, name: KeyId, key: &[u8], turn: Turn, want: WaitCondition) {
+    pub(crate) fn wait(&mut self, name: KeyId, key: &[u8], turn: Turn, want: WaitCondition) {
         let fresh = || Queue { key: key.into(), waiting: BTreeMap::new(), round: None };
         let queue = self.queues.entry(name).or_insert_with(fresh);
         // If the waiter is already in this queue, it is the last entry.
@@ -156,7 +156,7 @@ impl WaiterTable {
     }
 
     /// Removes a command from all its queues, after it was served or gave up.
-    pub fn leave(&mut self, waiter: Waiter) {
+    pub(crate) fn leave(&mut self, waiter: Waiter) {
         for (name, arrival) in self.positions.remove(&waiter).unwrap_or_default() {
             if let Some(queue) = self.queues.get_mut(&name) {
                 queue.waiting.remove(&arrival);
@@ -166,33 +166,33 @@ impl WaiterTable {
     }
 
     /// Returns the key's bytes, if it has waiters or an active round.
-    pub fn key(&self, name: KeyId) -> Option<&[u8]> {
+    pub(crate) fn key(&self, name: KeyId) -> Option<&[u8]> {
         self.queues.get(&name).map(|queue| &*queue.key)
     }
 
     /// Returns whether the key needs a new round: no round is active, and a waiter accepts a value of type `kind`
     /// (`None` for a missing key).
-    pub fn is_wanted(&self, name: KeyId, kind: Option<Kind>) -> bool {
+    pub(crate) fn is_wanted(&self, name: KeyId, kind: Option<Kind>) -> bool {
         let wants =
             |queue: &Queue| queue.round.is_none() && queue.waiting.values().any(|waiting| waiting.want.is_met_by(kind));
         self.queues.get(&name).is_some_and(wants)
     }
 
     /// Returns all keys of a database that have a queue.
-    pub fn in_database(&self, db: usize) -> Vec<KeyId> {
+    pub(crate) fn in_database(&self, db: usize) -> Vec<KeyId> {
         self.queues.keys().filter(|name| name.db == db).copied().collect()
     }
 
     /// Starts a round. The caller must hold the key's lock. Returns false if the key has no waiters or a round is
     /// already active.
-    pub fn begin_round(&mut self, name: KeyId) -> bool {
+    pub(crate) fn begin_round(&mut self, name: KeyId) -> bool {
         let Some(queue) = self.queues.get_mut(&name).filter(|queue| queue.round.is_none()) else { return false };
         queue.round = Some(0);
         true
     }
 
     /// Returns the next waiter to serve, given the key's current type and value. Returning `None` ends the round.
-    pub fn next_turn(&mut self, name: KeyId, kind: Option<Kind>, value: &ValueView<'_>) -> Option<Turn> {
+    pub(crate) fn next_turn(&mut self, name: KeyId, kind: Option<Kind>, value: &ValueView<'_>) -> Option<Turn> {
         let is_worth_it = |want: &WaitCondition| want.is_met_by(kind) && want.news.is_met_by(value);
         let queue = self.queues.get_mut(&name)?;
         let next = queue.after(queue.round?).find(|(_, next)| is_worth_it(&next.want));
@@ -204,7 +204,7 @@ impl WaiterTable {
 
     /// If the current waiter only reads, returns up to `limit` later read-only waiters from the same shard that `value`
     /// satisfies, to be served with it.
-    pub fn batched_readers(&self, name: KeyId, turn: Turn, value: &ValueView<'_>, limit: usize) -> Vec<Turn> {
+    pub(crate) fn batched_readers(&self, name: KeyId, turn: Turn, value: &ValueView<'_>, limit: usize) -> Vec<Turn> {
         let Some((queue, arrival)) = self.queues.get(&name).and_then(|queue| Some((queue, queue.round?))) else {
             return Vec::new();
         };
@@ -218,7 +218,7 @@ impl WaiterTable {
     }
 
     /// Ends a round before all waiters have had a turn.
-    pub fn abort_round(&mut self, name: KeyId) {
+    pub(crate) fn abort_round(&mut self, name: KeyId) {
         if let Some(queue) = self.queues.get_mut(&name) {
             queue.round = None;
             self.remove_if_unused(name);
@@ -226,7 +226,7 @@ impl WaiterTable {
     }
 
     /// Removes and returns the queues of these slots. No round may be active.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
+    pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
         let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();
         if !taken.is_empty() {
@@ -239,7 +239,7 @@ impl WaiterTable {
     }
 
     /// Adds queues from another shard, preserving the order of their waiters.
-    pub fn insert_moved(&mut self, queues: Vec<MovedQueue>) {
+    pub(crate) fn insert_moved(&mut self, queues: Vec<MovedQueue>) {
         for MovedQueue { name, queue } in queues {
             for Waiting { turn, want } in queue.waiting.into_values() {
                 self.wait(name, &queue.key, turn, want);

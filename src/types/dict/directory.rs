@@ -23,13 +23,13 @@ use crate::base::memory::is_sparse;
 use crate::types::extendible::directory_index;
 
 /// A child of a directory.
-pub trait LocalDepth {
+pub(super) trait LocalDepth {
     /// Returns the number of leading position bits that all of the child's contents share.
     fn depth(&self) -> u8;
 }
 
 #[derive(Debug)]
-pub struct Directory<T> {
+pub(super) struct Directory<T> {
     slots: Vec<Option<Arc<T>>>,
     /// Number of directory slots that hold a child.
     children: u32,
@@ -46,33 +46,33 @@ impl<T> Clone for Directory<T> {
 }
 
 impl<T: LocalDepth> Directory<T> {
-    pub fn new(child: T) -> Self {
+    pub(super) fn new(child: T) -> Self {
         Self { consumed_bits: child.depth(), slots: vec![Some(Arc::new(child))], children: 1, bits: 0 }
     }
 
     #[inline]
-    pub fn consumed_bits(&self) -> u8 {
+    pub(super) fn consumed_bits(&self) -> u8 {
         self.consumed_bits
     }
 
     #[inline]
-    pub fn bits(&self) -> u8 {
+    pub(super) fn bits(&self) -> u8 {
         self.bits
     }
 
     /// Returns the number of position bits resolved by this level and those above it.
     #[inline]
-    pub fn resolved_bits(&self) -> u8 {
+    pub(super) fn resolved_bits(&self) -> u8 {
         self.consumed_bits + self.bits
     }
 
     /// Returns the number of children.
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.children as usize
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
         self.slots.iter().flatten().map(|child| &**child)
     }
 
@@ -93,7 +93,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the child that covers `position`.
     #[inline]
-    pub fn get(&self, position: u64) -> &T {
+    pub(super) fn get(&self, position: u64) -> &T {
         match &self.slots[self.owner(position)] {
             Some(child) => child,
             None => unreachable!("the first slot holds a child"),
@@ -102,7 +102,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the child that covers `position` for writing, copying it first if a clone shares it.
     #[inline]
-    pub fn get_mut(&mut self, position: u64) -> &mut T
+    pub(super) fn get_mut(&mut self, position: u64) -> &mut T
     where
         T: Clone,
     {
@@ -115,14 +115,14 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the child that covers `position` for writing, or `None` if a clone shares it.
     #[inline]
-    pub fn unshared(&mut self, position: u64) -> Option<&mut T> {
+    pub(super) fn unshared(&mut self, position: u64) -> Option<&mut T> {
         let owner = self.owner(position);
         self.slots[owner].as_mut().and_then(Arc::get_mut)
     }
 
     /// Defragments the child that covers `position`: reallocates it if no clone shares it and it is on a mostly empty
     /// allocator page. Returns the bytes moved.
-    pub fn relocate(&mut self, position: u64) -> usize {
+    pub(super) fn relocate(&mut self, position: u64) -> usize {
         if self.unshared(position).is_none_or(|child| !is_sparse(child)) {
             return 0;
         }
@@ -157,7 +157,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Assigns the upper half of the range of the child at `position` to `upper`. `depth` is the child's depth before
     /// the split.
-    pub fn split(&mut self, position: u64, depth: u8, upper: T) {
+    pub(super) fn split(&mut self, position: u64, depth: u8, upper: T) {
         if self.resolved_bits() == depth {
             self.double();
         }
@@ -168,7 +168,7 @@ impl<T: LocalDepth> Directory<T> {
     }
 
     /// Returns the buddy of the child of the given depth at `position`, if the buddy has the same depth.
-    pub fn sibling(&self, position: u64, depth: u8) -> Option<&T> {
+    pub(super) fn sibling(&self, position: u64, depth: u8) -> Option<&T> {
         if depth == self.consumed_bits {
             return None;
         }
@@ -178,7 +178,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Merges two siblings of the given depth. `join` must move the upper one's contents into the lower one and
     /// decrement its depth.
-    pub fn merge(&mut self, position: u64, depth: u8, join: impl FnOnce(&mut T, T))
+    pub(super) fn merge(&mut self, position: u64, depth: u8, join: impl FnOnce(&mut T, T))
     where
         T: Clone,
     {
@@ -192,7 +192,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Splits off the upper half of the slots as a new directory, making both one bit deeper. Requires at least two
     /// slots.
-    pub fn split_off_upper(&mut self) -> Self {
+    pub(super) fn split_off_upper(&mut self) -> Self {
         let slots = self.slots.split_off(self.slots.len() / 2);
         self.slots.shrink_to_fit();
         self.consumed_bits += 1;
@@ -206,7 +206,7 @@ impl<T: LocalDepth> Directory<T> {
     }
 
     /// Reverses [`Self::split_off_upper`].
-    pub fn join(&mut self, mut upper: Self) {
+    pub(super) fn join(&mut self, mut upper: Self) {
         while self.bits < upper.bits {
             self.double();
         }
@@ -220,19 +220,19 @@ impl<T: LocalDepth> Directory<T> {
     }
 
     /// Returns the size of the slot array in bytes.
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Option<Arc<T>>>()
     }
 
     /// Returns the slots, for teardown.
-    pub fn into_slots(self) -> Vec<Option<Arc<T>>> {
+    pub(super) fn into_slots(self) -> Vec<Option<Arc<T>>> {
         self.slots
     }
 }
 
 /// Frees children from the end. Calls `free` for each unshared child, which returns its cost and whether the child is
 /// now empty. A shared child costs 1. Returns the unused budget, which is non-zero only if no children remain.
-pub fn drop_from_end<T>(
+pub(super) fn drop_from_end<T>(
     slots: &mut Vec<Option<Arc<T>>>,
     mut budget: usize,
     mut free: impl FnMut(&mut T, usize) -> (usize, Emptied),
@@ -253,14 +253,14 @@ pub fn drop_from_end<T>(
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Emptied {
+pub(super) enum Emptied {
     Yes,
     NotYet,
 }
 
 impl<T> Directory<T> {
     /// Returns the slots for [`drop_from_end`]. The directory is unusable afterwards.
-    pub fn slots_mut(&mut self) -> &mut Vec<Option<Arc<T>>> {
+    pub(super) fn slots_mut(&mut self) -> &mut Vec<Option<Arc<T>>> {
         &mut self.slots
     }
 }

@@ -40,7 +40,7 @@ const NODE_BITS: u8 = 8;
 /// Maximum bits of the root directory, reached above 10^10 elements.
 const ROOT_BITS: u8 = 20;
 /// Maximum number of hash bits that the directories resolve.
-pub const MAX_DEPTH: u8 = ROOT_BITS + NODE_BITS;
+pub(crate) const MAX_DEPTH: u8 = ROOT_BITS + NODE_BITS;
 /// Two sibling nodes merge if they have at most this many segments in total.
 const MAX_MERGED_SEGMENTS: usize = 1 << (NODE_BITS - 1);
 /// Average spare capacity of a segment in elements: half a growth step.
@@ -53,7 +53,7 @@ const ARC_BYTES: usize = 16;
 /// An owning pointer to one allocation that contains a name. A clone either shares the allocation or copies it.
 ///
 /// The name of an element never changes.
-pub trait Element: Clone + Send + Sync {
+pub(crate) trait Element: Clone + Send + Sync {
     fn name(&self) -> &[u8];
 
     /// Returns the 16 bits that the pointer stores for the containing table. A clone inherits them.
@@ -74,7 +74,7 @@ pub trait Element: Clone + Send + Sync {
 
 /// Hashes a name with the process's random seed. An unguessable seed keeps clients from choosing names that collide.
 #[inline]
-pub fn hash(name: &[u8]) -> u64 {
+pub(crate) fn hash(name: &[u8]) -> u64 {
     static SECRETS: OnceLock<RapidSecrets> = OnceLock::new();
     rapidhash_v3_micro_inline::<true, false>(name, SECRETS.get_or_init(RapidSecrets::random))
 }
@@ -94,7 +94,7 @@ impl<E: Element> LocalDepth for Node<E> {
 
 /// The hash table. Every `hash` argument must be [`hash`] of the name.
 #[derive(Clone, Debug)]
-pub struct Dict<E: Element> {
+pub(crate) struct Dict<E: Element> {
     nodes: Directory<Node<E>>,
     len: usize,
     segments: usize,
@@ -110,18 +110,18 @@ impl<E: Element> Default for Dict<E> {
 }
 
 impl<E: Element> Dict<E> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let node = Node { segments: Directory::new(Segment::new()) };
         Self { nodes: Directory::new(node), len: 0, segments: 1, element_bytes: 0, pending_free: Vec::new() }
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
@@ -136,19 +136,19 @@ impl<E: Element> Dict<E> {
     }
 
     #[inline]
-    pub fn get(&self, hash: u64, name: &[u8]) -> Option<&E> {
+    pub(crate) fn get(&self, hash: u64, name: &[u8]) -> Option<&E> {
         let segment = self.segment(hash);
         segment.find(hash, name).map(|index| &segment.elements()[index])
     }
 
     #[inline]
-    pub fn contains(&self, hash: u64, name: &[u8]) -> bool {
+    pub(crate) fn contains(&self, hash: u64, name: &[u8]) -> bool {
         self.segment(hash).find(hash, name).is_some()
     }
 
     /// Prefetches the memory that a lookup of `hash` reads first.
     #[inline]
-    pub fn prefetch(&self, hash: u64) {
+    pub(crate) fn prefetch(&self, hash: u64) {
         let segment: *const Segment<E> = self.segment(hash);
         prefetch::line(segment);
         prefetch::line(segment.cast::<u8>().wrapping_add(64));
@@ -156,7 +156,7 @@ impl<E: Element> Dict<E> {
 
     /// Modifies an element in place. `change` must not alter its name. Returns `None` if the name is absent.
     #[inline]
-    pub fn update<R>(&mut self, hash: u64, name: &[u8], change: impl FnOnce(&mut E) -> R) -> Option<R> {
+    pub(crate) fn update<R>(&mut self, hash: u64, name: &[u8], change: impl FnOnce(&mut E) -> R) -> Option<R> {
         let index = self.segment(hash).find(hash, name)?;
         let element = self.segment_mut(hash).element_mut(index);
         let before = element.heap_bytes();
@@ -168,7 +168,7 @@ impl<E: Element> Dict<E> {
 
     /// Inserts an element whose name is absent. Use this for bulk loading.
     #[inline]
-    pub fn insert(&mut self, hash: u64, element: E) {
+    pub(crate) fn insert(&mut self, hash: u64, element: E) {
         debug_assert!(!self.contains(hash, element.name()));
         self.len += 1;
         self.element_bytes += element.heap_bytes();
@@ -184,7 +184,7 @@ impl<E: Element> Dict<E> {
 
     /// Inserts the result of `make` if `name` is absent. Returns whether it was inserted.
     #[inline]
-    pub fn insert_with(&mut self, hash: u64, name: &[u8], make: impl FnOnce() -> E) -> bool {
+    pub(crate) fn insert_with(&mut self, hash: u64, name: &[u8], make: impl FnOnce() -> E) -> bool {
         let absent = !self.contains(hash, name);
         if absent {
             self.insert(hash, make());
@@ -193,7 +193,8 @@ impl<E: Element> Dict<E> {
     }
 
     /// Inserts an element, and returns the element with the same name that it replaces, if any.
-    pub fn replace(&mut self, hash: u64, element: E) -> Option<E> {
+    #[cfg(test)]
+    pub(crate) fn replace(&mut self, hash: u64, element: E) -> Option<E> {
         let Some(index) = self.segment(hash).find(hash, element.name()) else {
             self.insert(hash, element);
             return None;
@@ -205,13 +206,13 @@ impl<E: Element> Dict<E> {
     }
 
     #[inline]
-    pub fn remove(&mut self, hash: u64, name: &[u8]) -> Option<E> {
+    pub(crate) fn remove(&mut self, hash: u64, name: &[u8]) -> Option<E> {
         let index = self.segment(hash).find(hash, name)?;
         Some(self.remove_at(hash, index))
     }
 
     /// Removes an element by hash when its name is unknown. `is_meant` selects it among the few candidates.
-    pub fn take_where(&mut self, hash: u64, is_meant: impl Fn(&E) -> bool) -> Option<E> {
+    pub(crate) fn take_where(&mut self, hash: u64, is_meant: impl Fn(&E) -> bool) -> Option<E> {
         let index = self.segment(hash).find_where(hash, is_meant)?;
         Some(self.remove_at(hash, index))
     }
@@ -278,7 +279,7 @@ impl<E: Element> Dict<E> {
     }
 
     /// Returns the total heap size, with an estimate for the table structure. Shared memory counts in each clone.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         let spare = MEAN_SPARE_ELEMENTS * size_of::<E>() + MEAN_SLOTS * size_of::<usize>();
         let segment = ARC_BYTES + size_of::<Segment<E>>() + spare;
         let nodes = self.nodes.len() * (ARC_BYTES + size_of::<Node<E>>()) + self.nodes.heap_bytes();
@@ -286,7 +287,7 @@ impl<E: Element> Dict<E> {
     }
 
     /// Empties the table and frees about `budget` of its former elements. Returns whether more remain to be freed.
-    pub fn drop_some(&mut self, budget: usize) -> bool {
+    pub(crate) fn drop_some(&mut self, budget: usize) -> bool {
         if self.len > 0 {
             let old = std::mem::take(self);
             self.pending_free = old.pending_free;

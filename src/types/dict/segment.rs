@@ -24,10 +24,10 @@ const TAG_BITS: u8 = 16;
 /// Tags are recomputed each time the depth crosses a multiple of this.
 const TAG_STEP: u8 = 8;
 /// Number of hash bits beyond the segment's depth that a tag always contains.
-pub const FINER_BITS: u8 = TAG_BITS - TAG_STEP;
+pub(super) const FINER_BITS: u8 = TAG_BITS - TAG_STEP;
 
 #[derive(Debug)]
-pub struct Segment<E> {
+pub(super) struct Segment<E> {
     elements: Vec<E>,
     depth: u8,
     fingerprints: [u8; MAX_SEGMENT_LEN],
@@ -66,35 +66,35 @@ fn tag(hash: u64, depth: u8) -> u16 {
 }
 
 impl<E: Element> Segment<E> {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { elements: Vec::new(), depth: 0, fingerprints: [0; MAX_SEGMENT_LEN] }
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.elements.len()
     }
 
     #[inline]
-    pub fn elements(&self) -> &[E] {
+    pub(super) fn elements(&self) -> &[E] {
         &self.elements
     }
 
     /// Borrows an element mutably. The caller must not change its name.
     #[inline]
-    pub fn element_mut(&mut self, index: usize) -> &mut E {
+    pub(super) fn element_mut(&mut self, index: usize) -> &mut E {
         &mut self.elements[index]
     }
 
     /// Returns the index of the element with this name.
     #[inline]
-    pub fn find(&self, hash: u64, name: &[u8]) -> Option<usize> {
+    pub(super) fn find(&self, hash: u64, name: &[u8]) -> Option<usize> {
         self.find_where(hash, |element| element.name() == name)
     }
 
     /// Returns the index of the first element that matches the hash's fingerprint and tag and satisfies `is_meant`.
     #[inline]
-    pub fn find_where(&self, hash: u64, is_meant: impl Fn(&E) -> bool) -> Option<usize> {
+    pub(super) fn find_where(&self, hash: u64, is_meant: impl Fn(&E) -> bool) -> Option<usize> {
         let wanted = tag(hash, self.depth);
         let is_it = |element: &E| element.tag() == wanted && is_meant(element);
         let fingerprinted = self.len().min(MAX_SEGMENT_LEN);
@@ -116,13 +116,13 @@ impl<E: Element> Segment<E> {
 
     /// Returns whether another element requires a split.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.len() >= MAX_SEGMENT_LEN
     }
 
     /// Appends an element whose name is absent.
     #[inline]
-    pub fn push(&mut self, hash: u64, mut element: E) {
+    pub(super) fn push(&mut self, hash: u64, mut element: E) {
         element.set_tag(tag(hash, self.depth));
         self.push_tagged(fingerprint(hash), element);
     }
@@ -139,14 +139,15 @@ impl<E: Element> Segment<E> {
     }
 
     /// Replaces an element with one of the same name, and returns the old one.
-    pub fn replace(&mut self, index: usize, mut element: E) -> E {
+    #[cfg(test)]
+    pub(super) fn replace(&mut self, index: usize, mut element: E) -> E {
         debug_assert!(self.elements[index].name() == element.name());
         element.set_tag(self.elements[index].tag());
         std::mem::replace(&mut self.elements[index], element)
     }
 
     /// Removes an element, moving the last one into its place.
-    pub fn swap_remove(&mut self, index: usize) -> E {
+    pub(super) fn swap_remove(&mut self, index: usize) -> E {
         let last = self.len() - 1;
         if index < MAX_SEGMENT_LEN {
             self.fingerprints[index] = match self.fingerprints.get(last) {
@@ -188,7 +189,7 @@ impl<E: Element> Segment<E> {
     }
 
     /// Moves the elements whose next hash bit is set to a new segment, making both one bit deeper.
-    pub fn split(&mut self) -> Self {
+    pub(super) fn split(&mut self) -> Self {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN);
         let bit = 1 << (TAG_BITS - 1 - (self.depth - before_tag(self.depth)));
         let moving = self.elements.iter().filter(|element| element.tag() & bit != 0).count();
@@ -209,7 +210,7 @@ impl<E: Element> Segment<E> {
     }
 
     /// Absorbs the sibling's elements and decrements the depth. The two must total at most [`MAX_MERGED_LEN`].
-    pub fn merge(&mut self, mut other: Self) {
+    pub(super) fn merge(&mut self, mut other: Self) {
         debug_assert!(self.len() + other.len() <= MAX_MERGED_LEN && self.depth == other.depth);
         let depth = self.depth - 1;
         self.set_depth(depth);
@@ -221,7 +222,7 @@ impl<E: Element> Segment<E> {
 
     /// Iterates over the elements whose hashes share the first `depth` bits with `position`. The position must lie in
     /// this segment, and `depth` may exceed the segment's by at most [`FINER_BITS`].
-    pub fn within(&self, position: u64, depth: u8) -> impl Iterator<Item = &E> {
+    pub(super) fn within(&self, position: u64, depth: u8) -> impl Iterator<Item = &E> {
         let unread = TAG_BITS - (depth - before_tag(self.depth));
         let wanted = u32::from(tag(position, self.depth)) >> unread;
         self.elements.iter().filter(move |element| u32::from(element.tag()) >> unread == wanted)
@@ -229,12 +230,12 @@ impl<E: Element> Segment<E> {
 
     /// Reallocates the array if it is on a sparse page, and calls `each` to relocate the elements. Returns the bytes
     /// moved.
-    pub fn relocate(&mut self, each: impl FnMut(&mut E) -> usize) -> usize {
+    pub(super) fn relocate(&mut self, each: impl FnMut(&mut E) -> usize) -> usize {
         memory::relocate(&mut self.elements) + self.elements.iter_mut().map(each).sum::<usize>()
     }
 
     /// Frees up to `budget` elements from the end, and returns how many it freed.
-    pub fn drop_some(&mut self, budget: usize) -> usize {
+    pub(super) fn drop_some(&mut self, budget: usize) -> usize {
         let freed = budget.min(self.len());
         self.elements.truncate(self.len() - freed);
         freed

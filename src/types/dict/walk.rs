@@ -17,14 +17,14 @@ const MAX_TRIES: usize = 64;
 
 impl<E: Element> Dict<E> {
     /// Iterates over all elements. Segments are in hash order, but elements within a segment are not.
-    pub fn iter(&self) -> impl Iterator<Item = &E> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &E> {
         self.nodes.iter().flat_map(|node| node.segments.iter()).flat_map(Segment::elements)
     }
 
     /// Visits about `count` elements from `cursor`, and returns the next cursor. 0 starts a scan, and a result of 0
     /// ends it. An element that exists throughout the scan is visited at least once, and twice only if the table
     /// shrinks meanwhile.
-    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&E)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&E)) -> u64 {
         if cursor >> CURSOR_BITS != 0 {
             return 0;
         }
@@ -56,7 +56,12 @@ impl<E: Element> Dict<E> {
 
     /// Defragments the segment at `position`. `each` relocates one element if needed and returns the bytes moved.
     /// Memory shared with clones is not moved. Returns the next position: 0 starts a pass, and a result of 0 ends it.
-    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats, each: impl FnMut(&mut E) -> usize) -> u64 {
+    pub(crate) fn relocate(
+        &mut self,
+        position: u64,
+        moves: &mut DefragStats,
+        each: impl FnMut(&mut E) -> usize,
+    ) -> u64 {
         let mut depth = self.nodes.get(position).depth();
         if let Some(Node { segments }) = self.nodes.unshared(position) {
             depth = segments.get(position).depth();
@@ -71,13 +76,13 @@ impl<E: Element> Dict<E> {
     }
 
     /// Returns a nearly uniform random element. `random` returns 64 random bits per call.
-    pub fn random(&self, random: impl FnMut() -> u64) -> Option<&E> {
+    pub(crate) fn random(&self, random: impl FnMut() -> u64) -> Option<&E> {
         let (position, index) = self.pick(random)?;
         Some(&self.segment(position).elements()[index])
     }
 
     /// Removes and returns a random element.
-    pub fn take_random(&mut self, random: impl FnMut() -> u64) -> Option<E> {
+    pub(crate) fn take_random(&mut self, random: impl FnMut() -> u64) -> Option<E> {
         let (position, index) = self.pick(random)?;
         Some(self.remove_at(position, index))
     }

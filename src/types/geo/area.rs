@@ -25,7 +25,7 @@ const LATITUDE_SLACK: f64 = 1e-3;
 
 /// A unit of length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub(crate) enum Unit {
     Metres,
     Kilometres,
     Feet,
@@ -34,14 +34,14 @@ pub enum Unit {
 
 impl Unit {
     /// Parses `m`, `km`, `ft` or `mi`, ignoring case.
-    pub fn parse(text: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         [(&b"m"[..], Self::Metres), (b"km", Self::Kilometres), (b"ft", Self::Feet), (b"mi", Self::Miles)]
             .into_iter()
             .find(|(name, _)| text.eq_ignore_ascii_case(name))
             .map(|(_, unit)| unit)
     }
 
-    pub fn metres(self) -> f64 {
+    pub(crate) fn metres(self) -> f64 {
         match self {
             Self::Metres => 1.0,
             Self::Kilometres => 1000.0,
@@ -53,14 +53,14 @@ impl Unit {
 
 /// The search area around a centre point. Lengths are in the caller's unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum GeoShape {
+pub(crate) enum GeoShape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
 impl GeoShape {
     /// Returns the distance from the centre in metres if `place` is inside the shape or on its edge.
-    pub fn distance_within(self, unit: Unit, centre: Point, place: Point) -> Option<f64> {
+    pub(crate) fn distance_within(self, unit: Unit, centre: Point, place: Point) -> Option<f64> {
         let metres = unit.metres();
         match self {
             Self::Circle { radius } => {
@@ -84,7 +84,7 @@ impl GeoShape {
     }
 
     /// Returns score ranges that contain all points in the shape, and possibly others.
-    pub fn cells(self, unit: Unit, centre: Point) -> Cells {
+    pub(crate) fn cells(self, unit: Unit, centre: Point) -> Cells {
         let metres = unit.metres();
         let (half_width, half_height, reach) = match self {
             Self::Circle { radius } => (metres * radius, metres * radius, radius * metres),
@@ -147,7 +147,7 @@ fn neighbours_reach(cell: Cell, bounds: &Bounds) -> bool {
 
 /// An iterator over the score ranges to search. See [`GeoShape::cells`].
 #[derive(Clone, Debug)]
-pub struct Cells {
+pub(crate) struct Cells {
     cells: [Option<Cell>; NEIGHBOURHOOD.len()],
     at: usize,
     /// Index of the last cell returned. 0 disables the duplicate check.

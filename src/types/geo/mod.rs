@@ -15,24 +15,24 @@ mod tests;
 
 use std::ops::Range;
 
-pub use area::{Cells, GeoShape, Unit};
+pub(crate) use area::{GeoShape, Unit};
 
-pub const MIN_LONGITUDE: f64 = -180.0;
-pub const MAX_LONGITUDE: f64 = 180.0;
+pub(crate) const MIN_LONGITUDE: f64 = -180.0;
+pub(crate) const MAX_LONGITUDE: f64 = 180.0;
 /// The latitude limits of Web Mercator (EPSG:3857), at which the map is square.
-pub const MIN_LATITUDE: f64 = -85.05112878;
-pub const MAX_LATITUDE: f64 = 85.05112878;
+pub(crate) const MIN_LATITUDE: f64 = -85.05112878;
+pub(crate) const MAX_LATITUDE: f64 = 85.05112878;
 /// Bits per coordinate in a score.
 const MAX_STEPS: u32 = 26;
 const EARTH_RADIUS_M: f64 = 6_372_797.560856;
 /// Length of a geohash string as GEOHASH prints it.
-pub const TEXT_LEN: usize = 11;
+pub(crate) const TEXT_LEN: usize = 11;
 const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 const BITS_PER_DIGIT: usize = 5;
 
 /// A longitude and a latitude in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Point {
+pub(crate) struct Point {
     pub longitude: f64,
     pub latitude: f64,
 }
@@ -54,19 +54,19 @@ struct Bounds {
 
 impl Point {
     /// Creates a point, or returns `None` if the coordinates are outside the indexable range.
-    pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
+    pub(crate) fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let valid =
             (MIN_LONGITUDE..=MAX_LONGITUDE).contains(&longitude) && (MIN_LATITUDE..=MAX_LATITUDE).contains(&latitude);
         valid.then_some(Self { longitude, latitude })
     }
 
     /// Returns the point's score in a sorted set.
-    pub fn score(self) -> f64 {
+    pub(crate) fn score(self) -> f64 {
         Cell::of(self, MAX_STEPS, (MIN_LATITUDE, MAX_LATITUDE)).bits as f64
     }
 
     /// Returns the centre of the cell that `score` identifies, as GEOPOS prints it.
-    pub fn of_score(score: f64) -> Self {
+    pub(crate) fn of_score(score: f64) -> Self {
         let borders = Cell { bits: bits_of(score), steps: MAX_STEPS }.borders();
         let middle = |(low, high): (f64, f64)| (low + high) / 2.0;
         Self {
@@ -76,7 +76,7 @@ impl Point {
     }
 
     /// Returns the great-circle distance in metres, by the haversine formula.
-    pub fn distance_m(self, to: Self) -> f64 {
+    pub(crate) fn distance_m(self, to: Self) -> f64 {
         let v = ((to.longitude.to_radians_as_c() - self.longitude.to_radians_as_c()) / 2.0).sin();
         if v == 0.0 {
             return self.latitude_distance_m(to);
@@ -94,7 +94,7 @@ impl Point {
 
     /// Returns the standard geohash, as GEOHASH prints it. It covers latitudes from pole to pole, so its bits differ
     /// from the score's. There are only 52 bits and the last digit would need three more, so that digit is always 0.
-    pub fn text(self) -> [u8; TEXT_LEN] {
+    pub(crate) fn text(self) -> [u8; TEXT_LEN] {
         let hash = Cell::of(self, MAX_STEPS, (-90.0, 90.0)).bits;
         let mut text = [DIGITS[0]; TEXT_LEN];
         for (at, digit) in text[..TEXT_LEN - 1].iter_mut().enumerate() {

@@ -19,7 +19,7 @@ use super::{FieldState, Ttl, clamp_expiry, is_live};
 use crate::types::packed::{self, Item};
 
 /// A hash without fields.
-pub const EMPTY: &[u8] = &[0];
+pub(crate) const EMPTY: &[u8] = &[0];
 
 const EXPIRING: u8 = 1;
 const COUNT_SHIFT: u32 = 1;
@@ -32,21 +32,21 @@ const NO_EXPIRY: Item<'static> = Item::Int(0);
 
 /// A stored field, which may have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Field<'a> {
+pub(crate) struct Field<'a> {
     pub name: Item<'a>,
     pub value: Item<'a>,
     pub expire_at_ms: Option<u64>,
 }
 
 impl Field<'_> {
-    pub fn is_live(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_live(&self, now_ms: u64) -> bool {
         is_live(self.expire_at_ms, now_ms)
     }
 }
 
 /// Returns whether the hash stores expiries, in which case OBJECT ENCODING reports `listpackex` instead of `listpack`.
 #[inline]
-pub fn keeps_expiries(bytes: &[u8]) -> bool {
+pub(crate) fn keeps_expiries(bytes: &[u8]) -> bool {
     bytes[0] & EXPIRING != 0
 }
 
@@ -56,7 +56,7 @@ fn run_at(bytes: &[u8]) -> usize {
 }
 
 /// Returns the number of fields, including expired ones that have not been removed.
-pub fn len(bytes: &[u8]) -> usize {
+pub(crate) fn len(bytes: &[u8]) -> usize {
     match usize::from(bytes[0] >> COUNT_SHIFT) {
         MAX_HEADER_COUNT => fields(bytes).count(),
         count => count,
@@ -68,7 +68,7 @@ fn set_len(bytes: &mut [u8], len: usize) {
 }
 
 /// Returns the earliest field expiry, which is in the past if an expired field has not been removed.
-pub fn earliest_expiry(bytes: &[u8]) -> Option<u64> {
+pub(crate) fn earliest_expiry(bytes: &[u8]) -> Option<u64> {
     if !keeps_expiries(bytes) {
         return None;
     }
@@ -103,12 +103,12 @@ fn expiry_item(expire_at_ms: Option<u64>) -> Item<'static> {
 
 /// An iterator over all fields, including expired ones.
 #[derive(Clone, Debug)]
-pub struct Fields<'a> {
+pub(crate) struct Fields<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-pub fn fields(bytes: &[u8]) -> Fields<'_> {
+pub(crate) fn fields(bytes: &[u8]) -> Fields<'_> {
     Fields { bytes, at: run_at(bytes) }
 }
 
@@ -176,22 +176,23 @@ fn find(bytes: &[u8], field: &[u8]) -> Option<FieldOffsets> {
 
 /// Returns the field's value if it exists and has not expired.
 #[inline]
-pub fn get<'a>(bytes: &'a [u8], field: &[u8], now_ms: u64) -> Option<Item<'a>> {
+pub(crate) fn get<'a>(bytes: &'a [u8], field: &[u8], now_ms: u64) -> Option<Item<'a>> {
     let spot = find(bytes, field)?;
     is_live(spot.field_state(bytes).expire_at_ms, now_ms).then(|| element(bytes, spot.value).0)
 }
 
-pub fn contains(bytes: &[u8], field: &[u8], now_ms: u64) -> bool {
+#[cfg(test)]
+pub(crate) fn contains(bytes: &[u8], field: &[u8], now_ms: u64) -> bool {
     field_state(bytes, field).is_some_and(|prior| prior.is_live(now_ms))
 }
 
 /// Returns the field's state even if it has expired, or `None` if it is absent.
-pub fn field_state(bytes: &[u8], field: &[u8]) -> Option<FieldState> {
+pub(crate) fn field_state(bytes: &[u8], field: &[u8]) -> Option<FieldState> {
     find(bytes, field).map(|spot| spot.field_state(bytes))
 }
 
 /// Returns a random unexpired field. `random` is 64 random bits.
-pub fn random(bytes: &[u8], random: u64, now_ms: u64) -> Option<Field<'_>> {
+pub(crate) fn random(bytes: &[u8], random: u64, now_ms: u64) -> Option<Field<'_>> {
     let pick = |among: usize| ((u128::from(random) * among as u128) >> 64) as usize;
     let live = || fields(bytes).filter(|field| field.is_live(now_ms));
     if is_live(earliest_expiry(bytes), now_ms) {
@@ -202,7 +203,7 @@ pub fn random(bytes: &[u8], random: u64, now_ms: u64) -> Option<Field<'_>> {
 
 /// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
 /// existing.
-pub fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
+pub(crate) fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
     let Some(spot) = find(bytes, field) else {
         push(bytes, field, value, None);
         return None;
@@ -217,7 +218,7 @@ pub fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<
 }
 
 /// Appends a field that is absent. Use this for bulk loading.
-pub fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Option<u64>) {
+pub(crate) fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Option<u64>) {
     let expire_at_ms = clamp_expiry(expire_at_ms);
     if expire_at_ms.is_some() {
         keep_expiries(bytes);
@@ -234,7 +235,7 @@ pub fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Optio
 }
 
 /// Removes a field and returns its previous state.
-pub fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<FieldState> {
+pub(crate) fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<FieldState> {
     let spot = find(bytes, field)?;
     let (prior, len) = (spot.field_state(bytes), len(bytes));
     bytes.drain(spot.start..spot.end);
@@ -244,7 +245,7 @@ pub fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<FieldState> {
 }
 
 /// Sets or clears a field's expiry. Returns its previous state, or `None` if it is absent.
-pub fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) -> Option<FieldState> {
+pub(crate) fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) -> Option<FieldState> {
     let expire_at_ms = clamp_expiry(expire_at_ms);
     let before = field_state(bytes, field)?;
     if before.expire_at_ms == expire_at_ms {
@@ -259,7 +260,7 @@ pub fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) 
 }
 
 /// Removes all expired fields, calling `removed` for each first. Returns how many it removed.
-pub fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(Item<'_>)) -> usize {
+pub(crate) fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(Item<'_>)) -> usize {
     if is_live(earliest_expiry(bytes), now_ms) {
         return 0;
     }

@@ -27,7 +27,7 @@ const MIN_CAPACITY: usize = 4;
 
 /// The expiry time of one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Deadline {
+pub(super) struct Deadline {
     pub at_ms: u64,
     /// The hash of the field's name.
     pub hash: u64,
@@ -46,7 +46,7 @@ struct Child {
 }
 
 #[derive(Clone, Debug)]
-pub struct ExpiryIndex {
+pub(super) struct ExpiryIndex {
     root: Arc<Node>,
     len: usize,
 }
@@ -58,11 +58,11 @@ impl Default for ExpiryIndex {
 }
 
 impl ExpiryIndex {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn first(&self) -> Option<Deadline> {
+    pub(super) fn first(&self) -> Option<Deadline> {
         let mut node = &self.root;
         loop {
             match &**node {
@@ -73,11 +73,11 @@ impl ExpiryIndex {
     }
 
     /// Counts the deadlines before `at_ms`, visiting every leaf that contains one.
-    pub fn count_before(&self, at_ms: u64) -> usize {
+    pub(super) fn count_before(&self, at_ms: u64) -> usize {
         count_before(&self.root, at_ms)
     }
 
-    pub fn insert(&mut self, deadline: Deadline) {
+    pub(super) fn insert(&mut self, deadline: Deadline) {
         self.len += 1;
         if let Some(right) = insert(&mut self.root, deadline) {
             let left = Child { least: Deadline { at_ms: 0, hash: 0 }, node: self.root.clone() };
@@ -86,7 +86,7 @@ impl ExpiryIndex {
     }
 
     /// Removes a deadline, and returns whether it was present.
-    pub fn remove(&mut self, deadline: Deadline) -> bool {
+    pub(super) fn remove(&mut self, deadline: Deadline) -> bool {
         if !contains(&self.root, deadline) {
             return false;
         }
@@ -101,13 +101,13 @@ impl ExpiryIndex {
     }
 
     /// Estimates the heap size. Leaves are two thirds full when expiries arrive in random order.
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         (self.len + self.len / 2 + MIN_CAPACITY) * size_of::<Deadline>()
     }
 
     /// Frees about `budget` deadlines, and returns whether more remain. No other method may be called until it returns
     /// `false`.
-    pub fn drop_some(&mut self, mut budget: usize) -> bool {
+    pub(super) fn drop_some(&mut self, mut budget: usize) -> bool {
         match drop_subtree(&mut self.root, &mut budget) {
             Remaining::More => true,
             Remaining::Nothing => {

@@ -12,14 +12,14 @@
 //! Times are Unix milliseconds, and expiries are clamped to `1..=`[`MAX_EXPIRE_AT_MS`]. Knows nothing about keys,
 //! commands or propagation.
 
-pub mod compact;
+pub(crate) mod compact;
 mod expiry_index;
 #[cfg(test)]
 mod tests;
 
 use crate::base::memory::DefragStats;
 use crate::types::dict::{self, Dict};
-pub use crate::types::member::Pair;
+pub(crate) use crate::types::member::Pair;
 use expiry_index::{Deadline, ExpiryIndex};
 
 /// Maximum random picks when looking for an unexpired field.
@@ -28,7 +28,7 @@ const RANDOM_TRIES: usize = 32;
 const RANDOM_WALK: usize = 4096;
 
 /// The latest possible field expiry, as in Redis 7.4: about 2200 years after the epoch.
-pub const MAX_EXPIRE_AT_MS: u64 = (1 << 46) - 1;
+pub(crate) const MAX_EXPIRE_AT_MS: u64 = (1 << 46) - 1;
 
 /// The limits of the compact encoding: `hash-max-listpack-entries` and `hash-max-listpack-value`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl FieldState {
 
 /// Returns whether a field with this expiry is still readable.
 #[inline]
-pub fn is_live(expire_at_ms: Option<u64>, now_ms: u64) -> bool {
+pub(crate) fn is_live(expire_at_ms: Option<u64>, now_ms: u64) -> bool {
     expire_at_ms.is_none_or(|at_ms| at_ms >= now_ms)
 }
 

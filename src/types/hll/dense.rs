@@ -8,7 +8,7 @@ const BITS: usize = 6;
 const MASK: u32 = (1 << BITS) - 1;
 const REGISTERS_BYTES: usize = REGISTERS * BITS / 8;
 /// Length of a dense value.
-pub const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS_BYTES;
+pub(super) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS_BYTES;
 
 /// Unpacks four registers from three bytes.
 #[inline]
@@ -23,12 +23,12 @@ fn quad_mut(registers: &mut [u8], index: usize) -> &mut [u8; 3] {
 }
 
 /// Returns a register's value.
-pub fn get(registers: &[u8], index: usize) -> u8 {
+pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     unpack(registers.as_chunks::<3>().0[index / 4])[index % 4]
 }
 
 /// Raises a register to `hit.pattern`, and returns whether it changed.
-pub fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
+pub(super) fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
     if get(registers, hit.index) >= hit.pattern {
         return false;
     }
@@ -40,7 +40,7 @@ pub fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
 }
 
 /// Packs all registers of `from` into `registers`.
-pub fn pack(from: &Registers, registers: &mut [u8]) {
+pub(super) fn pack(from: &Registers, registers: &mut [u8]) {
     let quads = registers.as_chunks_mut::<3>().0;
     for (quad, values) in quads.iter_mut().zip(from.as_chunks::<4>().0) {
         let word = values.iter().rev().fold(0, |word, value| word << BITS | u32::from(*value));
@@ -49,7 +49,7 @@ pub fn pack(from: &Registers, registers: &mut [u8]) {
 }
 
 /// Merges the registers into `into`, keeping the maximum of each.
-pub fn merge(registers: &[u8], into: &mut Registers) {
+pub(super) fn merge(registers: &[u8], into: &mut Registers) {
     for (values, quad) in into.as_chunks_mut::<4>().0.iter_mut().zip(registers.as_chunks::<3>().0) {
         for (value, here) in values.iter_mut().zip(unpack(*quad)) {
             *value = here.max(*value);
@@ -58,7 +58,7 @@ pub fn merge(registers: &[u8], into: &mut Registers) {
 }
 
 /// Counts the registers that hold each value.
-pub fn histogram(registers: &[u8]) -> Histogram {
+pub(super) fn histogram(registers: &[u8]) -> Histogram {
     // Adjacent registers are often equal, so four separate histograms avoid a dependency between increments.
     let mut counts = [[0u32; REGISTER_VALUES]; 4];
     for quad in registers.as_chunks::<3>().0 {

@@ -5,7 +5,7 @@
 use super::{PATTERN_BITS, REGISTER_VALUES, REGISTERS};
 
 /// The number of registers that hold each value.
-pub type Histogram = [u32; REGISTER_VALUES];
+pub(super) type Histogram = [u32; REGISTER_VALUES];
 
 /// 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
@@ -14,7 +14,7 @@ const ALPHA: f64 = 0.721_347_520_444_481_7;
 const NO_ESTIMATE: u64 = 1 << 63;
 
 /// Returns the estimate. Ignores register values above the maximum that an element can produce.
-pub fn cardinality(histogram: &Histogram) -> u64 {
+pub(super) fn cardinality(histogram: &Histogram) -> u64 {
     let registers = REGISTERS as f64;
     let full = f64::from(histogram[PATTERN_BITS as usize + 1]);
     let mut z = registers * tau((registers - full) / registers);

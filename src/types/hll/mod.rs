@@ -24,14 +24,14 @@ mod dense;
 mod estimate;
 mod sparse;
 
-pub use sparse::decode;
+pub(crate) use sparse::decode;
 
 use dense::DENSE_BYTES;
 
 /// Number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;
 /// Number of registers.
-pub const REGISTERS: usize = 1 << INDEX_BITS;
+pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
 /// Number of hash bits searched for the first set bit.
 const PATTERN_BITS: u32 = 64 - INDEX_BITS;
 /// Number of distinct values of a 6-bit register.
@@ -50,17 +50,17 @@ const STALE: u8 = 0x80;
 const SEED: u64 = 0xadc8_3b19;
 
 /// Unpacked registers, one byte each.
-pub type Registers = [u8; REGISTERS];
+pub(crate) type Registers = [u8; REGISTERS];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Dense,
     Sparse,
 }
 
 impl Encoding {
     /// Returns the name that PFDEBUG ENCODING reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Dense => "dense",
             Self::Sparse => "sparse",
@@ -87,7 +87,7 @@ impl Error {
 }
 
 /// Creates an empty sparse sketch with a valid cached estimate of 0.
-pub fn create() -> Vec<u8> {
+pub(crate) fn create() -> Vec<u8> {
     let mut value = vec![0; HEADER_BYTES];
     value[..MAGIC.len()].copy_from_slice(MAGIC);
     value[ENCODING_AT] = SPARSE;
@@ -96,7 +96,7 @@ pub fn create() -> Vec<u8> {
 }
 
 /// Validates the header and returns the encoding. Sparse registers are validated by the functions that read them.
-pub fn validate(value: &[u8]) -> Result<Encoding, Error> {
+pub(crate) fn validate(value: &[u8]) -> Result<Encoding, Error> {
     if value.len() < HEADER_BYTES || !value.starts_with(MAGIC) {
         return Err(Error::NotHyperLogLog);
     }
@@ -111,7 +111,7 @@ pub fn validate(value: &[u8]) -> Result<Encoding, Error> {
 /// the header, would exceed `sparse_max_bytes` (`hll-sparse-max-bytes`).
 ///
 /// The caller must call [`invalidate_cache`] once after a command's elements, even if it created the value without any.
-pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Error> {
+pub(crate) fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Error> {
     let hit = RegisterUpdate::of(element);
     match validate(value)? {
         Encoding::Dense => Ok(dense::raise(&mut value[HEADER_BYTES..], hit)),
@@ -121,13 +121,13 @@ pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Resu
 
 /// Adds an element to a dense value in place, and returns whether a register changed. Returns `None` if the value is
 /// not dense.
-pub fn add_in_place(value: &mut [u8], element: &[u8]) -> Option<bool> {
+pub(crate) fn add_in_place(value: &mut [u8], element: &[u8]) -> Option<bool> {
     let dense = validate(value) == Ok(Encoding::Dense);
     dense.then(|| dense::raise(&mut value[HEADER_BYTES..], RegisterUpdate::of(element)))
 }
 
 /// Returns whether [`add`] would change a register, so that the caller copies a value only if it will be written.
-pub fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
+pub(crate) fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
     let hit = RegisterUpdate::of(element);
     let register = match validate(value)? {
         Encoding::Dense => dense::get(&value[HEADER_BYTES..], hit.index),
@@ -137,25 +137,25 @@ pub fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> {
 }
 
 /// Returns the cached estimate, or `None` if it is stale. The value must pass [`validate`].
-pub fn cached_count(value: &[u8]) -> Option<u64> {
+pub(crate) fn cached_count(value: &[u8]) -> Option<u64> {
     let (cache, _) = value.get(CACHE_AT..)?.split_first_chunk::<8>()?;
     (cache[7] & STALE == 0).then_some(u64::from_le_bytes(*cache))
 }
 
 /// Caches an estimate in the value. As in Redis, an estimate of 2^63 or more sets the stale bit.
-pub fn set_cached_count(value: &mut [u8], count: u64) {
+pub(crate) fn set_cached_count(value: &mut [u8], count: u64) {
     debug_assert!(validate(value).is_ok());
     value[CACHE_AT..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
 /// Marks the cached estimate as stale.
-pub fn invalidate_cache(value: &mut [u8]) {
+pub(crate) fn invalidate_cache(value: &mut [u8]) {
     debug_assert!(validate(value).is_ok());
     value[HEADER_BYTES - 1] |= STALE;
 }
 
 /// Computes the estimate from the registers, ignoring the cache. Redis replies with it as an `i64`.
-pub fn count(value: &[u8]) -> Result<u64, Error> {
+pub(crate) fn count(value: &[u8]) -> Result<u64, Error> {
     let histogram = match validate(value)? {
         Encoding::Dense => dense::histogram(&value[HEADER_BYTES..]),
         Encoding::Sparse => sparse::histogram(value)?,
@@ -164,7 +164,7 @@ pub fn count(value: &[u8]) -> Result<u64, Error> {
 }
 
 /// Converts the value to the dense encoding, keeping the cached estimate. Returns whether it was sparse.
-pub fn promote(value: &mut Vec<u8>) -> Result<bool, Error> {
+pub(crate) fn promote(value: &mut Vec<u8>) -> Result<bool, Error> {
     match validate(value)? {
         Encoding::Dense => Ok(false),
         Encoding::Sparse => {
@@ -185,7 +185,7 @@ fn make_dense(value: &mut Vec<u8>, registers: &Registers) {
 
 /// The union of several sketches: the maximum of each register.
 #[derive(Clone, Debug)]
-pub struct Union {
+pub(crate) struct Union {
     registers: Box<Registers>,
     /// Whether any input was dense.
     dense: bool,
@@ -199,7 +199,7 @@ impl Default for Union {
 
 impl Union {
     /// Merges a value into the union. After an error the union is unusable.
-    pub fn add(&mut self, value: &[u8]) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, value: &[u8]) -> Result<(), Error> {
         match validate(value)? {
             Encoding::Dense => {
                 self.dense = true;
@@ -211,12 +211,12 @@ impl Union {
     }
 
     /// Returns the registers, which PFDEBUG GETREG reports for a union of one value.
-    pub fn registers(&self) -> &Registers {
+    pub(crate) fn registers(&self) -> &Registers {
         &self.registers
     }
 
     /// Estimates the union's cardinality, for PFCOUNT with several keys.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         let mut histogram = [0; REGISTER_VALUES];
         self.registers.iter().for_each(|register| histogram[usize::from(*register)] += 1);
         estimate::cardinality(&histogram)
@@ -224,7 +224,7 @@ impl Union {
 
     /// Writes the union to `destination`, for PFMERGE. The destination must be one of the inputs, or new from
     /// [`create`]. It becomes dense if any input was dense, and its cached estimate is marked as stale.
-    pub fn write_to(&self, destination: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Error> {
+    pub(crate) fn write_to(&self, destination: &mut Vec<u8>, sparse_max_bytes: usize) -> Result<(), Error> {
         let mut encoding = validate(destination)?;
         let mut trail = sparse::SearchHint::default();
         for (index, &pattern) in self.registers.iter().enumerate() {
@@ -254,7 +254,7 @@ const TEST_ERRORS: f64 = 6.0;
 
 /// Runs PFSELFTEST: checks that both encodings agree and that their estimates are accurate. Returns a description of
 /// any failure.
-pub fn self_test(seed: u64) -> Result<(), String> {
+pub(crate) fn self_test(seed: u64) -> Result<(), String> {
     let (mut sparse, mut dense) = (create(), create());
     let failed = |error: Error| error.message().to_owned();
     promote(&mut dense).map_err(failed)?;

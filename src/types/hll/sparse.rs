@@ -103,7 +103,7 @@ impl Opcodes {
 }
 
 /// Appends the opcode for all-zero registers.
-pub fn push_empty(value: &mut Vec<u8>) {
+pub(super) fn push_empty(value: &mut Vec<u8>) {
     let mut opcodes = Opcodes::default();
     Opcode::Zeros { run: REGISTERS }.push(&mut opcodes);
     value.extend_from_slice(opcodes.as_slice());
@@ -126,14 +126,14 @@ fn each(value: &[u8], mut visit: impl FnMut(Opcode, usize)) -> Result<(), Error>
 }
 
 /// Counts the registers that hold each value.
-pub fn histogram(value: &[u8]) -> Result<Histogram, Error> {
+pub(super) fn histogram(value: &[u8]) -> Result<Histogram, Error> {
     let mut counts = [0; REGISTER_VALUES];
     each(value, |opcode, _| counts[usize::from(opcode.value())] += opcode.run() as u32)?;
     Ok(counts)
 }
 
 /// Merges the registers into `into`, keeping the maximum of each.
-pub fn merge(value: &[u8], into: &mut Registers) -> Result<(), Error> {
+pub(super) fn merge(value: &[u8], into: &mut Registers) -> Result<(), Error> {
     each(value, |opcode, first| {
         if let Opcode::Value { value, run } = opcode {
             into[first..first + run].iter_mut().for_each(|register| *register = value.max(*register));
@@ -142,7 +142,7 @@ pub fn merge(value: &[u8], into: &mut Registers) -> Result<(), Error> {
 }
 
 /// Formats the opcodes for PFDEBUG DECODE. The value must be sparse, or it is reported as corrupted.
-pub fn decode(value: &[u8]) -> Result<String, Error> {
+pub(crate) fn decode(value: &[u8]) -> Result<String, Error> {
     if validate(value)? != Encoding::Sparse {
         return Err(Error::Corrupted);
     }
@@ -161,7 +161,7 @@ pub fn decode(value: &[u8]) -> Result<String, Error> {
 }
 
 /// Returns a register's value.
-pub fn get(value: &[u8], index: usize) -> Result<u8, Error> {
+pub(super) fn get(value: &[u8], index: usize) -> Result<u8, Error> {
     let place = SearchHint::default().find(value, index)?;
     Ok(place.opcode.value())
 }
@@ -189,7 +189,7 @@ const START: Mark = Mark { at: HEADER_BYTES, first: 0 };
 /// A cache that lets searches for registers in ascending order resume instead of starting over. It holds two positions
 /// shortly before the last register searched for. They stay valid when that register is raised, because raising changes
 /// nothing before the preceding opcode, and neither position is after that opcode.
-pub struct SearchHint {
+pub(super) struct SearchHint {
     older: Mark,
     newer: Mark,
 }
@@ -233,7 +233,7 @@ impl SearchHint {
 /// Raises a register, and returns whether it changed. Converts to dense if the sparse encoding cannot represent the
 /// value or would exceed `sparse_max_bytes`. `hint` must be new, or from earlier calls for lower registers of the same
 /// value.
-pub fn raise(
+pub(super) fn raise(
     value: &mut Vec<u8>,
     hit: RegisterUpdate,
     sparse_max_bytes: usize,

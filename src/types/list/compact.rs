@@ -16,18 +16,18 @@ use crate::types::scratch::with_scratch;
 const HEADER_BYTES: usize = 2;
 
 /// Maximum size of a compact list. Every change rewrites all of it, so a larger one is stored as a [`super::List`].
-pub const MAX_BYTES: usize = if cfg!(test) { 100 } else { 2048 };
+pub(crate) const MAX_BYTES: usize = if cfg!(test) { 100 } else { 2048 };
 
 /// Packed size at which a large list may become compact again. Half the maximum, so that a list near the limit does not
 /// flip back and forth.
-pub const RECOMPACT_BYTES: usize = MAX_BYTES / 2;
+pub(crate) const RECOMPACT_BYTES: usize = MAX_BYTES / 2;
 
 /// An empty list.
-pub const EMPTY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
+pub(crate) const EMPTY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
 /// Returns whether the list can stay compact after adding `added` elements of `text_bytes` in total. Requires that
 /// Redis would also keep it as a listpack.
-pub fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize) -> bool {
+pub(crate) fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize) -> bool {
     // Encoding adds at most 5 bytes per element.
     let max_bytes = compact.len() + text_bytes + 5 * added;
     let count = len(compact) + added;
@@ -41,29 +41,29 @@ pub fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize) -> bo
 }
 
 /// Returns the size that the list would have as a Redis listpack.
-pub fn listpack_bytes(compact: &[u8]) -> u64 {
+pub(crate) fn listpack_bytes(compact: &[u8]) -> u64 {
     let run = run(compact);
     run.len() as u64 + u64::from(Tally::of_run(run).listpack_extra_bytes) + LISTPACK_FRAME_BYTES
 }
 
 /// Returns the packed elements.
 #[inline]
-pub fn run(compact: &[u8]) -> &[u8] {
+pub(crate) fn run(compact: &[u8]) -> &[u8] {
     &compact[HEADER_BYTES..]
 }
 
 #[inline]
-pub fn len(compact: &[u8]) -> usize {
+pub(crate) fn len(compact: &[u8]) -> usize {
     usize::from(u16::from_le_bytes([compact[0], compact[1]]))
 }
 
 #[inline]
-pub fn get(compact: &[u8], index: usize) -> Option<Item<'_>> {
+pub(crate) fn get(compact: &[u8], index: usize) -> Option<Item<'_>> {
     run::get(run(compact), index)
 }
 
 /// Calls `each` for `count` elements, starting from `side` after skipping `skip` elements.
-pub fn range(compact: &[u8], side: Side, skip: usize, count: usize, mut each: impl FnMut(Item<'_>)) {
+pub(crate) fn range(compact: &[u8], side: Side, skip: usize, count: usize, mut each: impl FnMut(Item<'_>)) {
     match side {
         Side::Front => {
             let rest = &run(compact)[run::offset_of(run(compact), skip)..];
@@ -84,7 +84,7 @@ pub fn range(compact: &[u8], side: Side, skip: usize, count: usize, mut each: im
 }
 
 /// Visits elements with their indexes, starting from `side` after skipping `skip` elements.
-pub fn visit<F>(compact: &[u8], side: Side, skip: usize, each: F) -> ControlFlow<()>
+pub(crate) fn visit<F>(compact: &[u8], side: Side, skip: usize, each: F) -> ControlFlow<()>
 where
     F: FnMut(usize, Item<'_>) -> ControlFlow<()>,
 {
@@ -92,7 +92,7 @@ where
 }
 
 /// Visits the indexes of elements equal to `text`, among the first `max_compared` elements from `side`.
-pub fn matches<F>(compact: &[u8], text: &[u8], side: Side, max_compared: usize, mut each: F) -> ControlFlow<()>
+pub(crate) fn matches<F>(compact: &[u8], text: &[u8], side: Side, max_compared: usize, mut each: F) -> ControlFlow<()>
 where
     F: FnMut(usize) -> ControlFlow<()>,
 {
@@ -107,7 +107,7 @@ where
 }
 
 /// Returns the index of the element nearest to `side` that equals `text`.
-pub fn find(compact: &[u8], text: &[u8], side: Side) -> Option<usize> {
+pub(crate) fn find(compact: &[u8], text: &[u8], side: Side) -> Option<usize> {
     let mut found = None;
     let _ = matches(compact, text, side, usize::MAX, |index| {
         found = Some(index);
@@ -129,7 +129,7 @@ pub(super) fn set_len(out: &mut [u8], count: usize) {
 }
 
 /// Pushes the elements in order, so that the last one ends up outermost.
-pub fn push<'a, T>(compact: &[u8], side: Side, texts: T, out: &mut Vec<u8>)
+pub(crate) fn push<'a, T>(compact: &[u8], side: Side, texts: T, out: &mut Vec<u8>)
 where
     T: IntoIterator<Item = &'a [u8], IntoIter: DoubleEndedIterator>,
 {
@@ -153,7 +153,7 @@ where
 }
 
 /// Keeps only the elements in `keep`, which must be a valid range within the list. Also used for popping.
-pub fn trim(compact: &[u8], keep: Range<usize>, out: &mut Vec<u8>) {
+pub(crate) fn trim(compact: &[u8], keep: Range<usize>, out: &mut Vec<u8>) {
     debug_assert!(keep.start <= keep.end && keep.end <= len(compact));
     let from = &run(compact)[run::offset_of(run(compact), keep.start)..];
     let kept = match keep.end {
@@ -166,14 +166,14 @@ pub fn trim(compact: &[u8], keep: Range<usize>, out: &mut Vec<u8>) {
 }
 
 /// Replaces the element at `index`, which must exist.
-pub fn set(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn set(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
     begin(out, compact.len() + text.len());
     run::set(run(compact), index, Item::of(text), out);
     set_len(out, len(compact));
 }
 
 /// Inserts an element before `index`, which may equal the length.
-pub fn insert(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn insert(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
     debug_assert!(index <= len(compact));
     begin(out, compact.len() + text.len());
     run::insert(run(compact), index, Item::of(text), out);
@@ -181,7 +181,7 @@ pub fn insert(compact: &[u8], index: usize, text: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Removes up to `max` elements equal to `text`, starting from `side`. Returns how many it removed.
-pub fn remove(compact: &[u8], text: &[u8], side: Side, max: usize, out: &mut Vec<u8>) -> usize {
+pub(crate) fn remove(compact: &[u8], text: &[u8], side: Side, max: usize, out: &mut Vec<u8>) -> usize {
     begin(out, compact.len());
     let removed = with_scratch(|scratch| {
         super::encode_needle(&mut scratch.needle, text);

@@ -10,7 +10,7 @@
 use crate::types::packed::Item;
 
 /// Overhead of a listpack: a 6-byte header and a 1-byte terminator.
-pub const LISTPACK_FRAME_BYTES: u64 = 7;
+pub(crate) const LISTPACK_FRAME_BYTES: u64 = 7;
 
 /// The size limits for the directive values -1 to -5.
 const SIZE_LIMITS: [u64; 5] = [4096, 8192, 16384, 32768, 65536];
@@ -76,7 +76,7 @@ impl Limit {
 
 /// Returns an element's size in a listpack, including its trailing back-length.
 #[inline]
-pub fn entry_len(item: Item<'_>) -> u64 {
+pub(crate) fn entry_len(item: Item<'_>) -> u64 {
     match item {
         Item::Int(0..=127) => 2,
         Item::Int(-4096..=4095) => 3,
@@ -99,7 +99,7 @@ pub fn entry_len(item: Item<'_>) -> u64 {
 /// Returns the size of the back-length field for an element of `len` bytes, which exclude that field. The thresholds
 /// are Redis's.
 #[inline]
-pub fn back_length_bytes(len: u64) -> u64 {
+pub(crate) fn back_length_bytes(len: u64) -> u64 {
     match len {
         0..128 => 1,
         128..16_383 => 2,

@@ -15,7 +15,7 @@ use crate::types::packed::{self, Item};
 const MIN_CAPACITY: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-pub struct End {
+pub(super) struct End {
     buffer: Vec<u8>,
     /// Offset of the run in the buffer.
     start: usize,
@@ -26,42 +26,42 @@ pub struct End {
 
 impl End {
     #[inline]
-    pub fn run(&self) -> &[u8] {
+    pub(super) fn run(&self) -> &[u8] {
         &self.buffer[self.start..]
     }
 
     #[inline]
-    pub fn tally(&self) -> Tally {
+    pub(super) fn tally(&self) -> Tally {
         self.tally
     }
 
     #[inline]
-    pub fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.tally.count.into()
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.tally.count == 0
     }
 
     /// Returns whether `bytes` more bytes fit in the run.
     #[inline]
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.buffer.len() - self.start + bytes <= NODE_BYTES
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         allocated_bytes(self.buffer.capacity()) + allocated_bytes(self.starts.capacity() * size_of::<u16>())
     }
 
     /// Reallocates buffers that are on sparse pages. Returns the bytes moved.
-    pub fn relocate(&mut self) -> usize {
+    pub(super) fn relocate(&mut self) -> usize {
         memory::relocate(&mut self.buffer) + memory::relocate(&mut self.starts)
     }
 
     /// Replaces the contents with `run`, which is at most [`NODE_BYTES`] long.
-    pub fn load(&mut self, run: &[u8], tally: Tally) {
+    pub(super) fn load(&mut self, run: &[u8], tally: Tally) {
         debug_assert!(run.len() <= NODE_BYTES);
         self.buffer.clear();
         if self.buffer.capacity() < run.len() {
@@ -73,7 +73,7 @@ impl End {
         self.tracked = false;
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.start = self.buffer.len();
         self.tally = Tally::default();
         self.tracked = false;
@@ -81,7 +81,7 @@ impl End {
 
     /// Appends an element, which must fit.
     #[inline]
-    pub fn push_back(&mut self, item: Item<'_>, bytes: usize) {
+    pub(super) fn push_back(&mut self, item: Item<'_>, bytes: usize) {
         debug_assert!(self.has_room(bytes));
         if self.buffer.len() + bytes > self.buffer.capacity() || self.is_empty() {
             self.make_room_at_back(bytes);
@@ -121,7 +121,7 @@ impl End {
 
     /// Prepends an element, which must fit.
     #[inline]
-    pub fn push_front(&mut self, item: Item<'_>, bytes: usize) {
+    pub(super) fn push_front(&mut self, item: Item<'_>, bytes: usize) {
         debug_assert!(self.has_room(bytes));
         if self.start < bytes {
             self.make_room_at_front(bytes);
@@ -154,7 +154,7 @@ impl End {
     }
 
     #[inline]
-    pub fn pop_front<R>(&mut self, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
+    pub(super) fn pop_front<R>(&mut self, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let (item, width) = packed::first(&self.buffer[self.start..])?;
         let popped = Tally::of(item);
         let result = take(item);
@@ -164,7 +164,7 @@ impl End {
     }
 
     #[inline]
-    pub fn pop_back<R>(&mut self, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
+    pub(super) fn pop_back<R>(&mut self, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         if self.is_empty() {
             return None;
         }
@@ -187,14 +187,14 @@ impl End {
     }
 
     /// Removes the first `count` elements.
-    pub fn drop_front(&mut self, count: u64) {
+    pub(super) fn drop_front(&mut self, count: u64) {
         for _ in 0..count {
             self.pop_front(|_| ());
         }
     }
 
     /// Removes the last `count` elements.
-    pub fn drop_back(&mut self, count: u64) {
+    pub(super) fn drop_back(&mut self, count: u64) {
         for _ in 0..count {
             self.pop_back(|_| ());
         }

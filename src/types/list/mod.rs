@@ -12,9 +12,9 @@
 //! Indexes count from the front and must be in range. The commands resolve negative indexes. Knows nothing about keys
 //! or replies.
 
-pub mod compact;
+pub(crate) mod compact;
 mod edit;
-pub mod encoding;
+pub(crate) mod encoding;
 mod end_buffer;
 mod node;
 mod run;
@@ -24,11 +24,11 @@ mod tree;
 
 use std::ops::ControlFlow;
 
-pub use edit::TrimmedNodes;
+pub(crate) use edit::TrimmedNodes;
 use encoding::{Encoding, LISTPACK_FRAME_BYTES, Limit};
 use end_buffer::End;
 use node::Node;
-pub use run::Side;
+pub(crate) use run::Side;
 use run::Tally;
 use tree::{CountBy, Tree};
 

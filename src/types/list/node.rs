@@ -15,13 +15,13 @@ use crate::types::lz4::{self, Lz4, Packing};
 
 /// Maximum size of a node with several elements. With the `Arc`'s counters, the allocation is 2 KiB. Smaller nodes have
 /// more overhead, and larger ones are slower to decompress and copy.
-pub const NODE_BYTES: usize = if cfg!(test) { 64 } else { 2048 - COUNTER_BYTES };
+pub(super) const NODE_BYTES: usize = if cfg!(test) { 64 } else { 2048 - COUNTER_BYTES };
 
 /// Size of an `Arc`'s reference counts.
 const COUNTER_BYTES: usize = 16;
 
 #[derive(Clone, Debug)]
-pub struct Node {
+pub(super) struct Node {
     data: Arc<[u8]>,
     /// Uncompressed size of the run.
     run_bytes: u32,
@@ -30,7 +30,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(run: &[u8], tally: Tally, packing: Packing, lz4: &mut Lz4) -> Self {
+    pub(super) fn new(run: &[u8], tally: Tally, packing: Packing, lz4: &mut Lz4) -> Self {
         debug_assert!(tally.count == 1 || (tally.count > 1 && run.len() <= NODE_BYTES));
         let compressed = if packing == Packing::Compressed { lz4.compress(run) } else { None };
         let (data, packing) = match compressed {
@@ -43,7 +43,7 @@ impl Node {
 
     /// Returns the packed elements, decompressing into `room` if necessary.
     #[inline]
-    pub fn run<'a>(&'a self, room: &'a mut Vec<u8>) -> &'a [u8] {
+    pub(super) fn run<'a>(&'a self, room: &'a mut Vec<u8>) -> &'a [u8] {
         match self.packing {
             Packing::Plain => &self.data,
             Packing::Compressed => lz4::decompress(&self.data, self.run_bytes as usize, room),
@@ -51,27 +51,27 @@ impl Node {
     }
 
     #[inline]
-    pub fn tally(&self) -> Tally {
+    pub(super) fn tally(&self) -> Tally {
         self.tally
     }
 
-    pub fn packing(&self) -> Packing {
+    pub(super) fn packing(&self) -> Packing {
         self.packing
     }
 
     #[inline]
-    pub fn run_bytes(&self) -> usize {
+    pub(super) fn run_bytes(&self) -> usize {
         self.run_bytes as usize
     }
 
     /// Returns whether the node is a single element larger than [`NODE_BYTES`].
     #[inline]
-    pub fn is_large(&self) -> bool {
+    pub(super) fn is_large(&self) -> bool {
         self.run_bytes() > NODE_BYTES
     }
 
     /// Reallocates the data if it is unshared and on a sparse page. Returns the bytes moved.
-    pub fn relocate(&mut self) -> usize {
+    pub(super) fn relocate(&mut self) -> usize {
         if !self.data.first().is_some_and(is_sparse) || Arc::get_mut(&mut self.data).is_none() {
             return 0;
         }
@@ -80,7 +80,7 @@ impl Node {
     }
 
     #[inline]
-    pub fn sum(&self) -> Totals {
+    pub(super) fn sum(&self) -> Totals {
         Totals {
             elements: self.tally.count.into(),
             nodes: 1,
@@ -93,7 +93,7 @@ impl Node {
 
 /// Totals over any number of nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub(super) struct Totals {
     pub elements: u64,
     pub nodes: u64,
     pub heap_bytes: u64,
@@ -154,7 +154,7 @@ impl std::iter::Sum for Totals {
 }
 
 /// Returns mimalloc's allocation size for `bytes`. Above 64 bytes there are four size classes per doubling.
-pub fn allocated_bytes(bytes: usize) -> usize {
+pub(super) fn allocated_bytes(bytes: usize) -> usize {
     if bytes <= 64 {
         return bytes.next_multiple_of(8);
     }

@@ -9,7 +9,7 @@ use super::encoding::entry_len;
 use crate::types::packed::{self, Item};
 
 /// Maximum size of a run with several elements, because element offsets are stored in 16 bits.
-pub const MAX_RUN_BYTES: usize = u16::MAX as usize;
+pub(super) const MAX_RUN_BYTES: usize = u16::MAX as usize;
 
 /// The end of a list at which an operation starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub enum Side {
 
 /// The element count and listpack overhead of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub(super) struct Tally {
     pub count: u32,
     /// Additional bytes that the elements would need in a Redis listpack, which is never smaller than the run.
     pub listpack_extra_bytes: u32,
@@ -28,16 +28,16 @@ pub struct Tally {
 
 impl Tally {
     #[inline]
-    pub fn of(item: Item<'_>) -> Self {
+    pub(super) fn of(item: Item<'_>) -> Self {
         Self { count: 1, listpack_extra_bytes: (entry_len(item) - item.encoded_len() as u64) as u32 }
     }
 
     /// Returns the element count and listpack overhead of `count` copies of `item`.
-    pub fn of_copies(item: Item<'_>, count: u32) -> Self {
+    pub(super) fn of_copies(item: Item<'_>, count: u32) -> Self {
         Self { count, listpack_extra_bytes: Self::of(item).listpack_extra_bytes * count }
     }
 
-    pub fn of_run(run: &[u8]) -> Self {
+    pub(super) fn of_run(run: &[u8]) -> Self {
         packed::items(run).fold(Self::default(), |tally, item| tally + Self::of(item))
     }
 }
@@ -102,7 +102,7 @@ fn width_at(run: &[u8], at: usize) -> Option<usize> {
 
 /// Returns the offset of the element at `index`, or the run's length if there is none.
 #[inline]
-pub fn offset_of(run: &[u8], index: usize) -> usize {
+pub(super) fn offset_of(run: &[u8], index: usize) -> usize {
     let mut at = 0;
     for _ in 0..index {
         let Some(width) = width_at(run, at) else { break };
@@ -144,12 +144,12 @@ impl<'a> Needle<'a> {
 
 /// Returns the element at `index`.
 #[inline]
-pub fn get(run: &[u8], index: usize) -> Option<Item<'_>> {
+pub(super) fn get(run: &[u8], index: usize) -> Option<Item<'_>> {
     packed::first(&run[offset_of(run, index)..]).map(|(item, _)| item)
 }
 
 /// Fills `starts` with the offset of each element.
-pub fn starts_into(run: &[u8], starts: &mut Vec<u16>) {
+pub(super) fn starts_into(run: &[u8], starts: &mut Vec<u16>) {
     starts.clear();
     let mut at = 0;
     while let Some(width) = width_at(run, at) {
@@ -161,7 +161,7 @@ pub fn starts_into(run: &[u8], starts: &mut Vec<u16>) {
 
 /// Visits elements with their indexes, starting from `side` after skipping `skip` elements.
 #[inline]
-pub fn visit<F>(run: &[u8], side: Side, skip: usize, starts: &mut Vec<u16>, mut each: F) -> ControlFlow<()>
+pub(super) fn visit<F>(run: &[u8], side: Side, skip: usize, starts: &mut Vec<u16>, mut each: F) -> ControlFlow<()>
 where
     F: FnMut(usize, Item<'_>) -> ControlFlow<()>,
 {
@@ -184,7 +184,7 @@ where
 
 /// Like [`visit`], but visits only the indexes of elements encoded as `needle`, without decoding.
 #[inline]
-pub fn visit_matches<F>(
+pub(super) fn visit_matches<F>(
     run: &[u8],
     needle: &[u8],
     side: Side,
@@ -222,7 +222,7 @@ where
 }
 
 /// Inserts an element before `index`, which may equal the length.
-pub fn insert(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) {
+pub(super) fn insert(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) {
     let at = offset_of(run, index);
     out.reserve(run.len() + item.encoded_len());
     out.extend_from_slice(&run[..at]);
@@ -231,7 +231,7 @@ pub fn insert(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) {
 }
 
 /// Replaces the element at `index`, which must exist. Returns the old element's tally.
-pub fn set(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) -> Tally {
+pub(super) fn set(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) -> Tally {
     let at = offset_of(run, index);
     let (old, width) = packed::first(&run[at..]).unwrap_or_else(|| panic!("no element {index}"));
     out.reserve(run.len() + item.encoded_len());
@@ -242,7 +242,14 @@ pub fn set(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) -> Tally
 }
 
 /// Removes up to `max` elements encoded as `needle`, starting from `side`. Returns how many it removed.
-pub fn remove(run: &[u8], needle: &[u8], side: Side, max: usize, starts: &mut Vec<u16>, out: &mut Vec<u8>) -> usize {
+pub(super) fn remove(
+    run: &[u8],
+    needle: &[u8],
+    side: Side,
+    max: usize,
+    starts: &mut Vec<u16>,
+    out: &mut Vec<u8>,
+) -> usize {
     out.reserve(run.len());
     // To remove from the back, scan forwards and keep the leading matches, so that only the last `max` matches are
     // removed.
@@ -281,7 +288,7 @@ fn count_matches(run: &[u8], needle: &[u8], starts: &mut Vec<u16>) -> usize {
 }
 
 /// Splits a run into pieces of at most `max_bytes`, except for single larger elements. A split into two is about even.
-pub fn pieces<'a>(run: &'a [u8], max_bytes: usize, mut each: impl FnMut(&'a [u8], Tally)) {
+pub(super) fn pieces<'a>(run: &'a [u8], max_bytes: usize, mut each: impl FnMut(&'a [u8], Tally)) {
     let half = if run.len() <= max_bytes { usize::MAX } else { run.len() / 2 };
     let (mut from, mut at, mut tally) = (0, 0, Tally::default());
     while let Some((item, width)) = packed::first(&run[at..]) {

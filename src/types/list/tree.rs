@@ -69,7 +69,7 @@ impl Branch {
 
 /// The unit in which a position is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CountBy {
+pub(super) enum CountBy {
     Element,
     Node,
 }
@@ -93,21 +93,21 @@ enum ChangeSite {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Tree {
+pub(super) struct Tree {
     root: Option<Branch>,
 }
 
 impl Tree {
-    pub fn sum(&self) -> Totals {
+    pub(super) fn sum(&self) -> Totals {
         self.root.as_ref().map_or(Totals::default(), |root| root.sum)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.root.is_none()
     }
 
     /// Returns the heap size of the nodes plus an estimate for the branches.
-    pub fn heap_bytes(&self) -> u64 {
+    pub(super) fn heap_bytes(&self) -> u64 {
         let sum = self.sum();
         // Assume that branches are two thirds full. If they are not, there are only a few.
         let of_branches =
@@ -116,13 +116,13 @@ impl Tree {
     }
 
     /// Reallocates the unshared parts that are on sparse pages. Returns the bytes moved.
-    pub fn relocate(&mut self) -> usize {
+    pub(super) fn relocate(&mut self) -> usize {
         self.root.as_mut().map_or(0, Branch::relocate)
     }
 
     /// Returns the node at `position` and the offset within it.
     #[inline]
-    pub fn find(&self, by: CountBy, position: u64) -> Option<(&Node, u64)> {
+    pub(super) fn find(&self, by: CountBy, position: u64) -> Option<(&Node, u64)> {
         let mut branch = self.root.as_ref()?;
         let mut rest = position;
         loop {
@@ -134,7 +134,7 @@ impl Tree {
     }
 
     /// Visits nodes, each with the index of its first element, starting `position` elements from `side`.
-    pub fn walk<F>(&self, side: Side, position: u64, mut visit: F) -> ControlFlow<()>
+    pub(super) fn walk<F>(&self, side: Side, position: u64, mut visit: F) -> ControlFlow<()>
     where
         F: FnMut(&Node, u64) -> ControlFlow<()>,
     {
@@ -145,7 +145,7 @@ impl Tree {
         }
     }
 
-    pub fn push(&mut self, side: Side, node: Node) {
+    pub(super) fn push(&mut self, side: Side, node: Node) {
         let position = match side {
             Side::Front => 0,
             Side::Back => self.sum().nodes,
@@ -154,7 +154,7 @@ impl Tree {
     }
 
     /// Removes and returns the outermost node on `side`.
-    pub fn pop(&mut self, side: Side) -> Option<Node> {
+    pub(super) fn pop(&mut self, side: Side) -> Option<Node> {
         let last = self.sum().nodes.checked_sub(1)?;
         let position = if side == Side::Front { 0 } else { last };
         Some(self.edit(CountBy::Node, position, |nodes, at, _| nodes.remove(at)))
@@ -163,7 +163,12 @@ impl Tree {
     /// Edits the nodes around `position`. `change` receives the sibling nodes, the index of the node that contains the
     /// position (one past the last at the end of the tree), and the offset within that node. It may modify that node
     /// and its neighbours, remove them, or add up to two nodes.
-    pub fn edit<R>(&mut self, by: CountBy, position: u64, change: impl FnOnce(&mut Vec<Node>, usize, u64) -> R) -> R {
+    pub(super) fn edit<R>(
+        &mut self,
+        by: CountBy,
+        position: u64,
+        change: impl FnOnce(&mut Vec<Node>, usize, u64) -> R,
+    ) -> R {
         let empty = || Branch::of(Children::Nodes(Vec::with_capacity(CHILDREN_CAPACITY)));
         let root = self.root.get_or_insert_with(empty);
         let place = match position {
@@ -188,7 +193,7 @@ impl Tree {
     }
 
     /// Splits the tree at `element`, which must start a node, and returns the part from that element onwards.
-    pub fn split_off(&mut self, element: u64) -> Tree {
+    pub(super) fn split_off(&mut self, element: u64) -> Tree {
         let Some(root) = self.root.take() else { return Tree::default() };
         let (before, after) = cut(root, element);
         let mut rest = Tree { root: after };
@@ -213,14 +218,14 @@ impl Tree {
     ///
     /// Afterwards the totals are wrong, so the tree must not be used for anything else. Nodes shared with clones are
     /// left to those.
-    pub fn drop_some(&mut self, budget: usize) -> bool {
+    pub(super) fn drop_some(&mut self, budget: usize) -> bool {
         let mut budget = budget as u64;
         drop(self.root.take_if(|root| drop_subtree(root, &mut budget)));
         self.root.is_some()
     }
 
     #[cfg(test)]
-    pub fn check(&self) {
+    pub(super) fn check(&self) {
         fn depth(branch: &Branch) -> usize {
             assert!((1..=MAX_CHILDREN).contains(&branch.len()), "{} children", branch.len());
             assert_eq!(branch.sum, branch.children.sum());

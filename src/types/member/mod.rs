@@ -35,7 +35,7 @@ const ADDRESS_BITS: u32 = 48;
 const ADDRESS: usize = (1 << ADDRESS_BITS) - 1;
 
 /// Maximum reference count of a block.
-pub const MAX_OWNERS: u8 = 0x7f;
+pub(super) const MAX_OWNERS: u8 = 0x7f;
 const EXPIRY_FLAG: u8 = 0x80;
 
 const HEAD_BYTES: usize = 1;

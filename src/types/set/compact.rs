@@ -43,7 +43,7 @@ impl Default for Limits {
 
 /// The result of adding a member to a compact set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AddResult {
+pub(crate) enum AddResult {
     Added,
     Present,
     /// The member is absent and requires the full encoding. The set is unchanged.
@@ -51,29 +51,29 @@ pub enum AddResult {
 }
 
 /// An empty intset.
-pub const EMPTY_INTSET: [u8; INTSET_HEAD] = [MIN_INT_WIDTH];
+pub(crate) const EMPTY_INTSET: [u8; INTSET_HEAD] = [MIN_INT_WIDTH];
 
 /// An empty listpack.
-pub const EMPTY_LISTPACK: [u8; LIST_HEAD] = [LIST, 0, 0];
+pub(crate) const EMPTY_LISTPACK: [u8; LIST_HEAD] = [LIST, 0, 0];
 
 /// Creates an empty intset.
-pub fn intset() -> Vec<u8> {
+pub(crate) fn intset() -> Vec<u8> {
     EMPTY_INTSET.to_vec()
 }
 
 /// Creates an empty listpack.
-pub fn list() -> Vec<u8> {
+pub(crate) fn list() -> Vec<u8> {
     EMPTY_LISTPACK.to_vec()
 }
 
 /// Returns the encoding name that OBJECT ENCODING reports.
-pub fn encoding(set: &[u8]) -> &'static str {
+pub(crate) fn encoding(set: &[u8]) -> &'static str {
     if is_list(set) { "listpack" } else { "intset" }
 }
 
 /// Returns whether the set is an intset rather than a listpack.
 #[inline]
-pub fn is_intset(set: &[u8]) -> bool {
+pub(crate) fn is_intset(set: &[u8]) -> bool {
     !is_list(set)
 }
 
@@ -84,7 +84,7 @@ fn is_list(set: &[u8]) -> bool {
 
 /// Returns the number of members.
 #[inline]
-pub fn len(set: &[u8]) -> usize {
+pub(crate) fn len(set: &[u8]) -> usize {
     match set[0] {
         LIST => usize::from(u16::from_le_bytes([set[1], set[2]])),
         width => (set.len() - INTSET_HEAD) / usize::from(width),
@@ -96,7 +96,7 @@ fn set_list_len(set: &mut [u8], len: usize) {
 }
 
 /// Returns an intset's integer width in bytes, and its integers in ascending order, little endian.
-pub fn integer_bytes(set: &[u8]) -> (u8, &[u8]) {
+pub(crate) fn integer_bytes(set: &[u8]) -> (u8, &[u8]) {
     debug_assert!(is_intset(set));
     (set[0], &set[INTSET_HEAD..])
 }
@@ -165,12 +165,12 @@ fn integer_range(set: &[u8], index: usize) -> std::ops::Range<usize> {
 }
 
 #[inline]
-pub fn contains(set: &[u8], member: Item<'_>) -> bool {
+pub(crate) fn contains(set: &[u8], member: Item<'_>) -> bool {
     find(set, member).is_some()
 }
 
 /// Adds a member if the set can stay compact. The first non-integer converts an intset to a listpack.
-pub fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddResult {
+pub(crate) fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddResult {
     match member {
         _ if is_list(set) => add_listed(set, member, limits),
         Item::Int(number) => add_integer(set, number, limits),
@@ -264,7 +264,7 @@ fn to_list(set: &[u8]) -> Vec<u8> {
 
 /// Converts a listpack that holds only integers to an intset, as Redis does for the result of SINTERSTORE. Leaves other
 /// sets unchanged.
-pub fn to_integers(set: &mut Vec<u8>, limits: &Limits) {
+pub(crate) fn to_integers(set: &mut Vec<u8>, limits: &Limits) {
     if !is_list(set) || len(set) > limits.intset_entries {
         return;
     }
@@ -281,7 +281,7 @@ pub fn to_integers(set: &mut Vec<u8>, limits: &Limits) {
 }
 
 /// Removes a member, and returns whether it was present.
-pub fn remove(set: &mut Vec<u8>, member: Item<'_>) -> bool {
+pub(crate) fn remove(set: &mut Vec<u8>, member: Item<'_>) -> bool {
     let Some(range) = find(set, member) else { return false };
     remove_range(set, range);
     true
@@ -296,7 +296,7 @@ fn remove_range(set: &mut Vec<u8>, range: std::ops::Range<usize>) {
 }
 
 /// Returns the member at `index`, in the order of [`members`]. Takes linear time for a listpack.
-pub fn nth(set: &[u8], index: usize) -> Option<Item<'_>> {
+pub(crate) fn nth(set: &[u8], index: usize) -> Option<Item<'_>> {
     if is_list(set) {
         packed::items(&set[LIST_HEAD..]).nth(index)
     } else {
@@ -305,7 +305,7 @@ pub fn nth(set: &[u8], index: usize) -> Option<Item<'_>> {
 }
 
 /// Removes the member at `index`, and returns whether there was one.
-pub fn remove_nth(set: &mut Vec<u8>, index: usize) -> bool {
+pub(crate) fn remove_nth(set: &mut Vec<u8>, index: usize) -> bool {
     if index >= len(set) {
         return false;
     }
@@ -322,7 +322,7 @@ pub fn remove_nth(set: &mut Vec<u8>, index: usize) -> bool {
 }
 
 /// Keeps only the members that satisfy `keep`, in one pass.
-pub fn retain(set: &mut Vec<u8>, mut keep: impl FnMut(Item<'_>) -> bool) {
+pub(crate) fn retain(set: &mut Vec<u8>, mut keep: impl FnMut(Item<'_>) -> bool) {
     let start = if is_list(set) { LIST_HEAD } else { INTSET_HEAD };
     let (mut read, mut write, mut kept) = (start, start, 0);
     while let Some((item, length)) = member_at(set, read) {
@@ -351,12 +351,12 @@ fn member_at(set: &[u8], offset: usize) -> Option<(Item<'_>, usize)> {
 
 /// An iterator over the members: ascending for an intset, oldest first for a listpack.
 #[derive(Clone, Debug)]
-pub enum Members<'a> {
+pub(crate) enum Members<'a> {
     Integers { set: &'a [u8], next: usize },
     List(Items<'a>),
 }
 
-pub fn members(set: &[u8]) -> Members<'_> {
+pub(crate) fn members(set: &[u8]) -> Members<'_> {
     if is_list(set) { Members::List(packed::items(&set[LIST_HEAD..])) } else { Members::Integers { set, next: 0 } }
 }
 

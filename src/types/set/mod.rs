@@ -6,7 +6,7 @@
 //!
 //! Knows nothing about keys, commands or replies.
 
-pub mod compact;
+pub(crate) mod compact;
 mod expiry;
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,8 @@ use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use compact::{AddResult, Limits};
 
 /// Redis's encoding name for a full set.
-pub const FULL: &str = "hashtable";
+#[cfg(test)]
+pub(crate) const FULL: &str = "hashtable";
 
 /// A set in the full (hash table) encoding.
 #[derive(Clone, Debug, Default)]
@@ -118,7 +119,7 @@ impl Set {
 
 /// A read-only view of a set in either encoding.
 #[derive(Clone, Copy, Debug)]
-pub enum SetRef<'a> {
+pub(crate) enum SetRef<'a> {
     Compact(&'a [u8]),
     /// A full set, including any expired members.
     Full(&'a Set),
@@ -128,28 +129,29 @@ pub enum SetRef<'a> {
 
 impl<'a> SetRef<'a> {
     /// The empty set.
-    pub const NONE: SetRef<'static> = SetRef::Compact(&compact::EMPTY_INTSET);
+    pub(crate) const NONE: SetRef<'static> = SetRef::Compact(&compact::EMPTY_INTSET);
 
     /// Returns a view of a full set that hides the members expired at `now_ms`.
     #[inline]
-    pub fn at(set: &'a Set, now_ms: u64) -> Self {
+    pub(crate) fn at(set: &'a Set, now_ms: u64) -> Self {
         if is_live(set.earliest_expiry(), now_ms) { Self::Full(set) } else { Self::Live(set, now_ms) }
     }
 
     /// Returns whether any member has an expiry.
-    pub fn has_expiries(self) -> bool {
+    pub(crate) fn has_expiries(self) -> bool {
         matches!(self, Self::Full(set) | Self::Live(set, _) if set.expiries.is_some())
     }
 
     /// Returns a member's expiry. See [`Set::expiry`].
-    pub fn expiry(self, member: &[u8]) -> Option<u64> {
+    pub(crate) fn expiry(self, member: &[u8]) -> Option<u64> {
         match self {
             Self::Compact(_) => None,
             Self::Full(set) | Self::Live(set, _) => set.expiry(member),
         }
     }
 
-    pub fn encoding(self) -> &'static str {
+    #[cfg(test)]
+    pub(crate) fn encoding(self) -> &'static str {
         match self {
             Self::Compact(set) => compact::encoding(set),
             Self::Full(_) | Self::Live(..) => FULL,
@@ -157,7 +159,7 @@ impl<'a> SetRef<'a> {
     }
 
     #[inline]
-    pub fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         match self {
             Self::Compact(set) => compact::len(set),
             Self::Full(set) => set.len(),
@@ -165,12 +167,12 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    pub fn is_empty(self) -> bool {
+    pub(crate) fn is_empty(self) -> bool {
         self.len() == 0
     }
 
     #[inline]
-    pub fn contains(self, member: &[u8]) -> bool {
+    pub(crate) fn contains(self, member: &[u8]) -> bool {
         match self {
             Self::Compact(set) => compact::contains(set, Item::of(member)),
             Self::Full(set) => set.contains(member),
@@ -180,7 +182,7 @@ impl<'a> SetRef<'a> {
 
     /// Returns whether the set contains an item that [`Self::iter`] yielded for this or another set.
     #[inline]
-    pub fn contains_item(self, member: Item<'_>) -> bool {
+    pub(crate) fn contains_item(self, member: Item<'_>) -> bool {
         match (self, member) {
             (Self::Compact(set), Item::Int(_)) => compact::contains(set, member),
             _ => self.contains(member.text(&mut [0; MAX_INTEGER_TEXT])),
@@ -188,7 +190,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Iterates over all members. A full set yields even integers as `Item::Str`, so compare items by their text.
-    pub fn iter(self) -> impl Iterator<Item = Item<'a>> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = Item<'a>> {
         let (small, full) = match self {
             Self::Compact(set) => (Some(compact::members(set)), None),
             Self::Full(set) => (None, Some(set.live(0))),
@@ -198,7 +200,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Returns a random member. `random` returns 64 random bits per call.
-    pub fn random(self, mut random: impl FnMut() -> u64) -> Option<Item<'a>> {
+    pub(crate) fn random(self, mut random: impl FnMut() -> u64) -> Option<Item<'a>> {
         match self {
             Self::Compact(set) => {
                 let index = (u128::from(random()) * compact::len(set) as u128) >> 64;
@@ -212,20 +214,20 @@ impl<'a> SetRef<'a> {
 
 /// An owned set that is being built or modified, and changes encoding as it grows.
 #[derive(Clone, Debug)]
-pub enum Draft {
+pub(crate) enum Draft {
     Compact(Vec<u8>),
     Full(Set),
 }
 
 impl Draft {
     /// Creates an empty intset, the starting point for the results of SUNIONSTORE and SDIFFSTORE.
-    pub fn integers() -> Self {
+    pub(crate) fn integers() -> Self {
         Self::Compact(compact::intset())
     }
 
     /// Creates the empty set that SADD starts with for `count` members beginning with `first` (`setTypeCreate`). Reuses
     /// `room`, which must be empty.
-    pub fn for_members_in(mut room: Vec<u8>, first: &[u8], count: usize, limits: &Limits) -> Self {
+    pub(crate) fn for_members_in(mut room: Vec<u8>, first: &[u8], count: usize, limits: &Limits) -> Self {
         let is_integer = matches!(Item::of(first), Item::Int(_));
         if is_integer && count <= limits.intset_entries {
             room.extend_from_slice(&compact::EMPTY_INTSET);
@@ -238,7 +240,7 @@ impl Draft {
         }
     }
 
-    pub fn as_ref(&self) -> SetRef<'_> {
+    pub(crate) fn as_ref(&self) -> SetRef<'_> {
         match self {
             Self::Compact(set) => SetRef::Compact(set),
             Self::Full(set) => SetRef::Full(set),
@@ -247,7 +249,7 @@ impl Draft {
 
     /// Prepares for adding `count` members: converts a compact set to a hash table if `count` alone exceeds its limit
     /// (`setTypeMaybeConvert`).
-    pub fn prepare_for(&mut self, count: usize, limits: &Limits) {
+    pub(crate) fn prepare_for(&mut self, count: usize, limits: &Limits) {
         if let Self::Compact(set) = self
             && needs_full(set, count, limits)
         {
@@ -256,7 +258,7 @@ impl Draft {
     }
 
     /// Adds a member, and returns whether it is new.
-    pub fn add(&mut self, member: &[u8], limits: &Limits) -> bool {
+    pub(crate) fn add(&mut self, member: &[u8], limits: &Limits) -> bool {
         match self {
             Self::Full(set) => set.add(member),
             Self::Compact(set) => match compact::add(set, Item::of(member), limits) {
@@ -273,7 +275,7 @@ impl Draft {
     }
 
     /// Removes a member, and returns whether it was present.
-    pub fn remove(&mut self, member: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         match self {
             Self::Full(set) => set.remove(member),
             Self::Compact(set) => compact::remove(set, Item::of(member)),
@@ -282,7 +284,7 @@ impl Draft {
 }
 
 /// Returns whether adding `count` members converts a compact set to a hash table up front, whatever their values.
-pub fn needs_full(set: &[u8], count: usize, limits: &Limits) -> bool {
+pub(crate) fn needs_full(set: &[u8], count: usize, limits: &Limits) -> bool {
     let max_entries = if compact::is_intset(set) { limits.intset_entries } else { limits.listpack_entries };
     count > max_entries
 }

@@ -38,7 +38,7 @@ impl Default for BlockLimits {
 }
 
 /// Redis's hard limit on the size of a block, and on the total text of one entry.
-pub const MAX_BLOCK_BYTES: usize = 1 << 30;
+pub(super) const MAX_BLOCK_BYTES: usize = 1 << 30;
 
 /// Entry flags, with the same values as in Redis.
 const DELETED: u8 = 1;
@@ -473,14 +473,14 @@ fn push_counted(run: &mut Vec<u8>, item: Item<'_>) -> usize {
 
 /// Returns an entry's flags in Redis's format.
 #[inline]
-pub fn flags(state: State, fields: Fields) -> u8 {
+pub(crate) fn flags(state: State, fields: Fields) -> u8 {
     let state = if state == State::Deleted { DELETED } else { 0 };
     let fields = if fields == Fields::Same { SAME_FIELDS } else { 0 };
     state | fields
 }
 
 /// Decodes the flags of a listpack entry. Returns `None` if an unknown bit is set.
-pub fn read_flags(flags: i64) -> Option<(State, Fields)> {
+pub(crate) fn read_flags(flags: i64) -> Option<(State, Fields)> {
     let flags = u8::try_from(flags).ok().filter(|flags| flags & !FLAGS == 0)?;
     let state = if flags & DELETED == 0 { State::Live } else { State::Deleted };
     let fields = if flags & SAME_FIELDS == 0 { Fields::Own } else { Fields::Same };
@@ -489,18 +489,18 @@ pub fn read_flags(flags: i64) -> Option<(State, Fields)> {
 
 /// An ID relative to its block's first ID, which is how Redis stores it. Both parts wrap around.
 #[derive(Clone, Copy)]
-pub struct Delta {
+pub(crate) struct Delta {
     pub ms: i64,
     pub seq: i64,
 }
 
 impl Delta {
     #[inline]
-    pub fn between(base: Id, id: Id) -> Self {
+    pub(crate) fn between(base: Id, id: Id) -> Self {
         Self { ms: id.ms.wrapping_sub(base.ms) as i64, seq: id.seq.wrapping_sub(base.seq) as i64 }
     }
 
-    pub fn from(self, base: Id) -> Id {
+    pub(crate) fn from(self, base: Id) -> Id {
         Id::new(base.ms.wrapping_add_signed(self.ms), base.seq.wrapping_add_signed(self.seq))
     }
 }
@@ -559,7 +559,7 @@ impl HeadBuffer {
 
 /// An entry of a stream.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
+pub(crate) struct Entry<'a> {
     pub id: Id,
     count: usize,
     /// The block's field names, or `None` if the entry has its own in `items`.
@@ -570,25 +570,20 @@ pub struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// Returns the number of fields.
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
-    }
-
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
     }
 
     /// Iterates over the (field, value) pairs.
     #[inline]
-    pub fn fields(&self) -> EntryFields<'a> {
+    pub(crate) fn fields(&self) -> EntryFields<'a> {
         EntryFields { names: self.names.map(packed::items), items: packed::items(self.items) }
     }
 }
 
 /// An iterator over an entry's (field, value) pairs.
 #[derive(Clone, Debug)]
-pub struct EntryFields<'a> {
+pub(crate) struct EntryFields<'a> {
     names: Option<Items<'a>>,
     items: Items<'a>,
 }

@@ -332,7 +332,7 @@ impl Group {
 /// Returns how many entries were ever added up to and including `id`, if that can be determined. It can for the last
 /// ID, and for IDs up to the first entry unless entries were deleted in between. Equivalent to Redis's
 /// `streamEstimateDistanceFromFirstEverEntry`.
-pub fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
+pub(crate) fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
     let added = log.entries_added() as i64;
     if log.entries_added() == 0 {
         return Some(0);

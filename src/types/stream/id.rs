@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 /// Maximum length of a formatted ID: two 20-digit numbers and a dash.
-pub const MAX_ID_TEXT: usize = 41;
+pub(crate) const MAX_ID_TEXT: usize = 41;
 
 /// Maximum length of a text that can parse as an ID. Redis's buffer has 128 bytes, including the terminator.
 const MAX_PARSED_TEXT: usize = 127;

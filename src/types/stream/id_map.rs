@@ -18,7 +18,7 @@ use std::sync::Arc;
 use super::id::Id;
 
 /// Maximum entries per leaf. Small in tests, so that leaves split and join.
-pub const MAX_LEAF_LEN: usize = if cfg!(test) { 8 } else { 128 };
+pub(super) const MAX_LEAF_LEN: usize = if cfg!(test) { 8 } else { 128 };
 const SPARSE_LEAF_LEN: usize = MAX_LEAF_LEN / 4;
 const MAX_JOINED_LEN: usize = MAX_LEAF_LEN / 4 * 3;
 
@@ -26,7 +26,7 @@ const MAX_JOINED_LEN: usize = MAX_LEAF_LEN / 4 * 3;
 const ARC_BYTES: usize = 16;
 
 #[derive(Clone)]
-pub struct IdMap<V> {
+pub(super) struct IdMap<V> {
     leaves: VecDeque<LeafRef<V>>,
     len: usize,
 }
@@ -66,13 +66,13 @@ impl<V: Clone> Clone for Leaf<V> {
 
 /// The location of an entry, valid until the map changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
+pub(super) struct Position {
     leaf: usize,
     slot: usize,
 }
 
 impl Position {
-    pub const FIRST: Self = Self { leaf: 0, slot: 0 };
+    pub(super) const FIRST: Self = Self { leaf: 0, slot: 0 };
 }
 
 impl<V> Default for IdMap<V> {
@@ -83,40 +83,40 @@ impl<V> Default for IdMap<V> {
 
 impl<V: Clone> IdMap<V> {
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     #[inline]
-    pub fn first(&self) -> Option<(Id, &V)> {
+    pub(super) fn first(&self) -> Option<(Id, &V)> {
         self.at(Position::FIRST)
     }
 
     #[inline]
-    pub fn last(&self) -> Option<(Id, &V)> {
+    pub(super) fn last(&self) -> Option<(Id, &V)> {
         self.at(self.last_position()?)
     }
 
     #[inline]
-    pub fn last_position(&self) -> Option<Position> {
+    pub(super) fn last_position(&self) -> Option<Position> {
         let leaf = self.leaves.len().checked_sub(1)?;
         Some(Position { leaf, slot: self.leaves[leaf].leaf.ids.len() - 1 })
     }
 
     #[inline]
-    pub fn at(&self, position: Position) -> Option<(Id, &V)> {
+    pub(super) fn at(&self, position: Position) -> Option<(Id, &V)> {
         let leaf = &self.leaves.get(position.leaf)?.leaf;
         Some((*leaf.ids.get(position.slot)?, &leaf.values[position.slot]))
     }
 
     /// Returns the next position, which is past the end after the last entry.
     #[inline]
-    pub fn next(&self, position: Position) -> Position {
+    pub(super) fn next(&self, position: Position) -> Position {
         match self.leaves.get(position.leaf) {
             Some(top) if position.slot + 1 < top.leaf.ids.len() => Position { slot: position.slot + 1, ..position },
             Some(_) | None => Position { leaf: position.leaf + 1, slot: 0 },
@@ -124,7 +124,7 @@ impl<V: Clone> IdMap<V> {
     }
 
     #[inline]
-    pub fn prev(&self, position: Position) -> Option<Position> {
+    pub(super) fn prev(&self, position: Position) -> Option<Position> {
         if let Some(slot) = position.slot.checked_sub(1) {
             return Some(Position { slot, ..position });
         }
@@ -139,7 +139,7 @@ impl<V: Clone> IdMap<V> {
     }
 
     #[inline]
-    pub fn find(&self, id: Id) -> Option<Position> {
+    pub(super) fn find(&self, id: Id) -> Option<Position> {
         let leaf = self.leaf_of(id);
         let slot = self.leaves.get(leaf)?.leaf.ids.binary_search(&id).ok()?;
         Some(Position { leaf, slot })
@@ -147,7 +147,7 @@ impl<V: Clone> IdMap<V> {
 
     /// Returns the position of the last entry with an ID of at most `id`.
     #[inline]
-    pub fn floor(&self, id: Id) -> Option<Position> {
+    pub(super) fn floor(&self, id: Id) -> Option<Position> {
         let leaf = self.leaf_of(id);
         let slot = self.leaves.get(leaf)?.leaf.ids.partition_point(|&other| other <= id).checked_sub(1)?;
         Some(Position { leaf, slot })
@@ -155,7 +155,7 @@ impl<V: Clone> IdMap<V> {
 
     /// Returns the position of the first entry with an ID of at least `id`, or a past-the-end position.
     #[inline]
-    pub fn ceiling(&self, id: Id) -> Position {
+    pub(super) fn ceiling(&self, id: Id) -> Position {
         let leaf = self.leaf_of(id);
         let Some(top) = self.leaves.get(leaf) else { return Position::FIRST };
         let slot = top.leaf.ids.partition_point(|&other| other < id);
@@ -163,26 +163,26 @@ impl<V: Clone> IdMap<V> {
     }
 
     #[inline]
-    pub fn get(&self, id: Id) -> Option<&V> {
+    pub(super) fn get(&self, id: Id) -> Option<&V> {
         let position = self.find(id)?;
         Some(&self.leaves[position.leaf].leaf.values[position.slot])
     }
 
     #[inline]
-    pub fn get_mut(&mut self, id: Id) -> Option<&mut V> {
+    pub(super) fn get_mut(&mut self, id: Id) -> Option<&mut V> {
         let position = self.find(id)?;
         self.value_mut(position)
     }
 
     #[inline]
-    pub fn value_mut(&mut self, position: Position) -> Option<&mut V> {
+    pub(super) fn value_mut(&mut self, position: Position) -> Option<&mut V> {
         let top = self.leaves.get_mut(position.leaf)?;
         Arc::make_mut(&mut top.leaf).values.get_mut(position.slot)
     }
 
     /// Inserts a value, and returns the one that it replaces, if any.
     #[inline]
-    pub fn insert(&mut self, id: Id, value: V) -> Option<V> {
+    pub(super) fn insert(&mut self, id: Id, value: V) -> Option<V> {
         match self.last() {
             Some((last, _)) if last >= id => self.insert_within(id, value),
             Some(_) | None => {
@@ -246,18 +246,18 @@ impl<V: Clone> IdMap<V> {
     }
 
     #[inline]
-    pub fn remove(&mut self, id: Id) -> Option<V> {
+    pub(super) fn remove(&mut self, id: Id) -> Option<V> {
         let position = self.find(id)?;
         self.remove_at(position)
     }
 
-    pub fn pop_last(&mut self) -> Option<(Id, V)> {
+    pub(super) fn pop_last(&mut self) -> Option<(Id, V)> {
         let position = self.last_position()?;
         let (id, _) = self.at(position)?;
         Some((id, self.remove_at(position)?))
     }
 
-    pub fn remove_at(&mut self, Position { leaf: at, slot }: Position) -> Option<V> {
+    pub(super) fn remove_at(&mut self, Position { leaf: at, slot }: Position) -> Option<V> {
         let top = self.leaves.get_mut(at)?;
         if slot >= top.leaf.ids.len() {
             return None;
@@ -294,7 +294,7 @@ impl<V: Clone> IdMap<V> {
     }
 
     /// Keeps only the entries that satisfy `keep`. Leaves that lose nothing are not written to.
-    pub fn retain(&mut self, mut keep: impl FnMut(Id, &V) -> bool) {
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(Id, &V) -> bool) {
         let mut kept = Self::default();
         for mut top in std::mem::take(&mut self.leaves) {
             let flags: Vec<bool> =
@@ -318,12 +318,12 @@ impl<V: Clone> IdMap<V> {
 
     /// Iterates over the entries in `start..=end`.
     #[inline]
-    pub fn range(&self, start: Id, end: Id) -> Range<'_, V> {
+    pub(super) fn range(&self, start: Id, end: Id) -> Range<'_, V> {
         Range { map: self, position: self.ceiling(start), end }
     }
 
     /// Frees about `budget` values, and returns how many.
-    pub fn drop_some(&mut self, budget: usize) -> usize {
+    pub(super) fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = 0;
         while freed < budget
             && let Some(mut top) = self.leaves.pop_back()
@@ -348,7 +348,7 @@ impl<V: Clone> IdMap<V> {
 
     /// Estimates the heap size, excluding memory owned by the values. Assumes that leaves have full capacity, unless
     /// there is only one.
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         let entry = size_of::<Id>() + size_of::<V>();
         let entries = match (self.leaves.len(), self.leaves.front()) {
             (1, Some(top)) => top.leaf.ids.capacity(),
@@ -360,7 +360,7 @@ impl<V: Clone> IdMap<V> {
     }
 
     #[cfg(test)]
-    pub fn check(&self) {
+    pub(super) fn check(&self) {
         let mut last = None;
         let mut len = 0;
         for top in &self.leaves {
@@ -402,7 +402,7 @@ fn append<V: Clone>(left: &mut LeafRef<V>, right: LeafRef<V>) {
 }
 
 /// The iterator returned by [`IdMap::range`].
-pub struct Range<'a, V> {
+pub(super) struct Range<'a, V> {
     map: &'a IdMap<V>,
     position: Position,
     end: Id,

@@ -9,10 +9,11 @@ use super::sealed::OpenedBlock;
 
 /// A lending iterator over entries. Each is valid only until the next call, because its block may be a temporary
 /// decompressed copy.
-pub trait Entries: Sized {
+pub(crate) trait Entries: Sized {
     fn next(&mut self) -> Option<Entry<'_>>;
 
     /// Returns a standard iterator over the results of calling `read` on each entry.
+    #[cfg(test)]
     fn map<T>(mut self, mut read: impl FnMut(Entry<'_>) -> T) -> impl Iterator<Item = T> {
         std::iter::from_fn(move || self.next().map(&mut read))
     }

@@ -6,7 +6,7 @@
 use crate::types::packed::Item;
 
 /// Size of an empty listpack: its header and terminator.
-pub const EMPTY_BYTES: usize = 7;
+pub(super) const EMPTY_BYTES: usize = 7;
 
 /// The element sizes from which the back-length takes 2, 3, 4 and 5 bytes. As in Redis, all but the first are one lower
 /// than necessary.
@@ -31,13 +31,13 @@ const fn int_entry_bytes(number: i64) -> usize {
 
 /// Returns the size of an integer in a listpack.
 #[inline]
-pub const fn int_bytes(number: i64) -> usize {
+pub(super) const fn int_bytes(number: i64) -> usize {
     int_entry_bytes(number) + 1
 }
 
 /// Returns the size of an element in a listpack.
 #[inline]
-pub fn item_bytes(item: Item<'_>) -> usize {
+pub(super) fn item_bytes(item: Item<'_>) -> usize {
     let text = match item {
         Item::Int(number) => return int_bytes(number),
         Item::Str(text) => text.len(),

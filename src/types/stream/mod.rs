@@ -29,16 +29,15 @@ mod sorted_list;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use block::{BlockLimits, Entry, EntryFields};
-pub use group::{Consumer, ConsumerId, Group, Pending, entries_up_to};
-pub use id::{BoundError, Id, MAX_ID_TEXT, NewId};
-pub use iter::{Entries, Range, RangeReversed};
-pub use log::{AppendError, Keep, Log, Precision, SetIdError};
+pub(crate) use block::{BlockLimits, Entry};
+pub(crate) use group::{Consumer, ConsumerId, Group, Pending, entries_up_to};
+pub(crate) use id::{BoundError, Id, MAX_ID_TEXT, NewId};
+pub(crate) use iter::Entries;
+pub(crate) use log::{AppendError, Keep, Log, Precision, SetIdError};
 
 /// Block internals, for serialising and loading streams.
-pub mod load {
-    pub use super::block::{Block, Delta, Fields, State, StoredEntry, flags, read_flags};
-    pub use super::sealed::OpenedBlock;
+pub(crate) mod load {
+    pub(crate) use super::block::{Block, Delta, Fields, State, flags, read_flags};
 }
 
 use std::mem::size_of;

@@ -12,13 +12,13 @@ const COUNTER_BYTES: usize = 16;
 
 /// A sealed block, shared between clones and copied on write.
 #[derive(Clone)]
-pub enum Sealed {
+pub(super) enum Sealed {
     Plain(Arc<Block>),
     Compressed(Arc<Compressed>),
 }
 
 /// A block whose run is compressed.
-pub struct Compressed {
+pub(super) struct Compressed {
     meta: BlockMeta,
     run_bytes: usize,
     data: Box<[u8]>,
@@ -45,7 +45,7 @@ impl Deref for OpenedBlock<'_> {
 
 impl Sealed {
     #[inline]
-    pub fn meta(&self) -> &BlockMeta {
+    pub(super) fn meta(&self) -> &BlockMeta {
         match self {
             Sealed::Plain(block) => block.meta(),
             Sealed::Compressed(block) => &block.meta,
@@ -53,7 +53,7 @@ impl Sealed {
     }
 
     #[inline]
-    pub fn open(&self) -> OpenedBlock<'_> {
+    pub(super) fn open(&self) -> OpenedBlock<'_> {
         match self {
             Sealed::Plain(block) => OpenedBlock::Stored(block),
             Sealed::Compressed(block) => OpenedBlock::Unpacked(block.unpack()),
@@ -61,7 +61,7 @@ impl Sealed {
     }
 
     /// Decompresses the block in place if necessary, and returns it.
-    pub fn plain_mut(&mut self) -> &mut Arc<Block> {
+    pub(super) fn plain_mut(&mut self) -> &mut Arc<Block> {
         if let Sealed::Compressed(block) = self {
             *self = Sealed::Plain(Arc::new(block.unpack()));
         }
@@ -71,7 +71,7 @@ impl Sealed {
         }
     }
 
-    pub fn into_plain(self) -> Arc<Block> {
+    pub(super) fn into_plain(self) -> Arc<Block> {
         match self {
             Sealed::Plain(block) => block,
             Sealed::Compressed(block) => Arc::new(block.unpack()),
@@ -79,7 +79,7 @@ impl Sealed {
     }
 
     /// Compresses the block if that saves memory. Returns whether it is compressed afterwards.
-    pub fn compress(&mut self, lz4: &mut Lz4) -> bool {
+    pub(super) fn compress(&mut self, lz4: &mut Lz4) -> bool {
         let Sealed::Plain(block) = self else { return true };
         let Some(data) = lz4.compress(block.run()) else { return false };
         let compressed = Compressed { meta: *block.meta(), run_bytes: block.run().len(), data: data.into() };
@@ -87,13 +87,13 @@ impl Sealed {
         true
     }
 
-    pub fn is_compressed(&self) -> bool {
+    pub(super) fn is_compressed(&self) -> bool {
         matches!(self, Sealed::Compressed(_))
     }
 
     /// Returns the block's heap size.
     #[inline]
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Sealed::Plain(block) => plain_bytes(block),
             Sealed::Compressed(block) => COUNTER_BYTES + size_of::<Compressed>() + block.data.len(),
@@ -111,6 +111,6 @@ impl Compressed {
 
 /// Returns the heap size of an uncompressed block in an `Arc`.
 #[inline]
-pub fn plain_bytes(block: &Block) -> usize {
+pub(super) fn plain_bytes(block: &Block) -> usize {
     COUNTER_BYTES + size_of::<Block>() + block.run_capacity()
 }

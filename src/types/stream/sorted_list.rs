@@ -19,14 +19,14 @@ const SAMPLED_LEAVES: usize = 8;
 const SAMPLES: usize = 64;
 
 #[derive(Clone, Debug)]
-pub struct SortedList<T> {
+pub(super) struct SortedList<T> {
     leaves: Vec<Vec<T>>,
     len: usize,
 }
 
 /// The location or insertion point of an item, valid until the list changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ItemPosition {
+pub(super) struct ItemPosition {
     leaf: usize,
     slot: usize,
 }
@@ -39,23 +39,23 @@ impl<T> Default for SortedList<T> {
 
 impl<T> SortedList<T> {
     /// Creates a list with one item.
-    pub fn of(item: T) -> Self {
+    pub(super) fn of(item: T) -> Self {
         Self { leaves: vec![vec![item]], len: 1 }
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Binary-searches with `compare`. Returns the item's position, or `Err` with its insertion point.
     #[inline]
-    pub fn find(&self, compare: impl Fn(&T) -> Ordering) -> Result<ItemPosition, ItemPosition> {
+    pub(super) fn find(&self, compare: impl Fn(&T) -> Ordering) -> Result<ItemPosition, ItemPosition> {
         let begins_before = |leaf: &Vec<T>| leaf.first().is_some_and(|first| compare(first) != Ordering::Greater);
         // Nearly all lists have a single leaf, so skip the search among leaves.
         let leaf = if self.leaves.len() > 1 { self.leaves.partition_point(begins_before).saturating_sub(1) } else { 0 };
@@ -67,17 +67,17 @@ impl<T> SortedList<T> {
     }
 
     #[inline]
-    pub fn get(&self, place: ItemPosition) -> Option<&T> {
+    pub(super) fn get(&self, place: ItemPosition) -> Option<&T> {
         self.leaves.get(place.leaf)?.get(place.slot)
     }
 
     #[inline]
-    pub fn get_mut(&mut self, place: ItemPosition) -> Option<&mut T> {
+    pub(super) fn get_mut(&mut self, place: ItemPosition) -> Option<&mut T> {
         self.leaves.get_mut(place.leaf)?.get_mut(place.slot)
     }
 
     /// Inserts an item at the insertion point that [`Self::find`] returned.
-    pub fn insert(&mut self, ItemPosition { leaf: at, slot }: ItemPosition, item: T) {
+    pub(super) fn insert(&mut self, ItemPosition { leaf: at, slot }: ItemPosition, item: T) {
         self.len += 1;
         let is_last = at + 1 == self.leaves.len();
         let Some(leaf) = self.leaves.get_mut(at) else {
@@ -102,7 +102,7 @@ impl<T> SortedList<T> {
         self.leaves.insert(at + 1, right);
     }
 
-    pub fn remove(&mut self, place: ItemPosition) -> Option<T> {
+    pub(super) fn remove(&mut self, place: ItemPosition) -> Option<T> {
         let leaf = self.leaves.get_mut(place.leaf).filter(|leaf| place.slot < leaf.len())?;
         let item = leaf.remove(place.slot);
         if leaf.is_empty() {
@@ -112,16 +112,16 @@ impl<T> SortedList<T> {
         Some(item)
     }
 
-    pub fn last_mut(&mut self) -> Option<&mut T> {
+    pub(super) fn last_mut(&mut self) -> Option<&mut T> {
         self.leaves.last_mut()?.last_mut()
     }
 
-    pub fn pop(&mut self) -> Option<T> {
+    pub(super) fn pop(&mut self) -> Option<T> {
         let leaf = self.leaves.len().checked_sub(1)?;
         self.remove(ItemPosition { leaf, slot: self.leaves[leaf].len() - 1 })
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
         self.leaves.iter().flatten()
     }
 
@@ -134,13 +134,13 @@ impl<T> SortedList<T> {
     }
 
     /// Estimates the heap size. `bytes` returns the memory that an item owns, and is called only for a sample.
-    pub fn heap_bytes(&self, bytes: impl Fn(&T) -> usize) -> usize {
+    pub(super) fn heap_bytes(&self, bytes: impl Fn(&T) -> usize) -> usize {
         let (count, sum) = self.sample().fold((0, 0), |(count, sum), item| (count + 1, sum + bytes(item)));
         self.leaves.len() * size_of::<Vec<T>>() + self.len * size_of::<T>() + sum * self.len / count.max(1)
     }
 
     #[cfg(test)]
-    pub fn check(&self) {
+    pub(super) fn check(&self) {
         assert!(self.leaves.iter().all(|leaf| (1..=MAX_LEAF_LEN).contains(&leaf.len())));
         assert_eq!(self.iter().count(), self.len);
     }

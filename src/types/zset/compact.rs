@@ -43,7 +43,7 @@ const BLOCK: usize = 128;
 
 /// A name and its score.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Entry<'a> {
+pub(crate) struct Entry<'a> {
     pub name: Item<'a>,
     pub score: f64,
 }
@@ -64,7 +64,7 @@ impl Entry<'_> {
 }
 
 /// Appends an entry, which must sort after all existing ones.
-pub fn push(out: &mut Vec<u8>, score: f64, name: &[u8]) {
+pub(crate) fn push(out: &mut Vec<u8>, score: f64, name: &[u8]) {
     packed::push(out, name);
     push_score(out, score);
 }
@@ -100,7 +100,7 @@ fn score_of(item: Item<'_>) -> f64 {
 
 /// An iterator over the entries of a run.
 #[derive(Clone, Debug)]
-pub struct Entries<'a> {
+pub(crate) struct Entries<'a> {
     items: packed::Items<'a>,
 }
 
@@ -125,17 +125,17 @@ impl<'a> Iterator for Entries<'a> {
 
 /// Iterates over all entries in ascending order.
 #[inline]
-pub fn entries(run: &[u8]) -> Entries<'_> {
+pub(crate) fn entries(run: &[u8]) -> Entries<'_> {
     Entries { items: packed::items(run) }
 }
 
 /// Returns the number of entries.
-pub fn len(run: &[u8]) -> usize {
+pub(crate) fn len(run: &[u8]) -> usize {
     packed::items(run).count() / 2
 }
 
 /// Returns the rank and score of `name`.
-pub fn find(run: &[u8], name: &[u8]) -> Option<(usize, f64)> {
+pub(crate) fn find(run: &[u8], name: &[u8]) -> Option<(usize, f64)> {
     let name = Item::of(name);
     let mut items = packed::items(run);
     let mut rank = 0;
@@ -150,12 +150,12 @@ pub fn find(run: &[u8], name: &[u8]) -> Option<(usize, f64)> {
 }
 
 /// Returns the entry at `rank`.
-pub fn get(run: &[u8], rank: usize) -> Option<Entry<'_>> {
+pub(crate) fn get(run: &[u8], rank: usize) -> Option<Entry<'_>> {
     entries(run).nth(rank)
 }
 
 /// Sets the score of `name`. Writes the new run to `out` only if something changes.
-pub fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> Change {
+pub(crate) fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> Change {
     let item = Item::of(name);
     let probe = Probe::of(score, name);
     let (mut old, mut place) = (None, run.len());
@@ -196,7 +196,7 @@ pub fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> Change 
 
 /// The result of [`update`].
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Update {
+pub(crate) enum Update {
     Done(Change),
     /// Adding the name would exceed the limits, so the set must be converted to the full encoding.
     NeedsFull,
@@ -204,7 +204,7 @@ pub enum Update {
 
 /// Sets the score of `name` to what `decide` returns for the current score. `None` or an equal score changes nothing.
 /// Writes the new run to `out` only if something changes.
-pub fn update(
+pub(crate) fn update(
     run: &[u8],
     name: &[u8],
     limits: Limits,
@@ -229,14 +229,14 @@ pub fn update(
 }
 
 /// Removes `name` and returns its score. Writes the new run to `out` only if the name was present.
-pub fn remove(run: &[u8], name: &[u8], out: &mut Vec<u8>) -> Option<f64> {
+pub(crate) fn remove(run: &[u8], name: &[u8], out: &mut Vec<u8>) -> Option<f64> {
     let (rank, score) = find(run, name)?;
     remove_range(run, rank..rank + 1, out);
     Some(score)
 }
 
 /// Removes entries by rank and returns how many. Always writes the new run to `out`.
-pub fn remove_range(run: &[u8], ranks: Range<usize>, out: &mut Vec<u8>) -> usize {
+pub(crate) fn remove_range(run: &[u8], ranks: Range<usize>, out: &mut Vec<u8>) -> usize {
     let mut walk = entries(run);
     let skipped = walk.by_ref().take(ranks.start).count();
     let start = walk.offset();
@@ -247,13 +247,13 @@ pub fn remove_range(run: &[u8], ranks: Range<usize>, out: &mut Vec<u8>) -> usize
 }
 
 /// Returns the ranks of the entries between two scores.
-pub fn score_range(run: &[u8], min: ScoreBound, max: ScoreBound) -> Range<usize> {
+pub(crate) fn score_range(run: &[u8], min: ScoreBound, max: ScoreBound) -> Range<usize> {
     range(run, |entry| min.allows_as_min(entry.score), |entry| max.allows_as_max(entry.score))
 }
 
 /// Returns the ranks of the entries between two names. All scores should be equal. If they are not, the result matches
 /// Redis, which checks the first and last entry and then scans upwards.
-pub fn lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
+pub(crate) fn lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
     if !overlaps_lex_range(run, min, max) {
         return 0..0;
     }
@@ -265,7 +265,7 @@ pub fn lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usiz
 }
 
 /// Like [`lex_range`], but matches Redis's result for a reversed range, which scans downwards.
-pub fn lex_range_reversed(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
+pub(crate) fn lex_range_reversed(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
     if !overlaps_lex_range(run, min, max) {
         return 0..0;
     }
@@ -297,19 +297,19 @@ fn range(run: &[u8], min: impl Fn(&Entry<'_>) -> bool, max: impl Fn(&Entry<'_>) 
 }
 
 /// Iterates over the entries in `ranks` in ascending order. Ranks beyond the end are ignored.
-pub fn ascending(run: &[u8], ranks: Range<usize>) -> impl Iterator<Item = Entry<'_>> {
+pub(crate) fn ascending(run: &[u8], ranks: Range<usize>) -> impl Iterator<Item = Entry<'_>> {
     entries(run).skip(ranks.start).take(ranks.len())
 }
 
 /// Iterates over the entries in `ranks` in descending order. Ranks beyond the end are ignored.
-pub fn descending(run: &[u8], ranks: Range<usize>) -> Descending<'_> {
+pub(crate) fn descending(run: &[u8], ranks: Range<usize>) -> Descending<'_> {
     let end = ranks.end.min(len(run));
     Descending { run, start: ranks.start.min(end), block: end, left: 0, offsets: [0; BLOCK] }
 }
 
 /// The iterator returned by [`descending`].
 #[derive(Clone, Debug)]
-pub struct Descending<'a> {
+pub(crate) struct Descending<'a> {
     run: &'a [u8],
     start: usize,
     /// Rank of the first entry in `offsets`.

@@ -27,7 +27,7 @@ use crate::base::prefetch;
 const CAPACITIES: [usize; 8] = [3, 11, 27, 59, 75, 91, 107, MAX_LEN];
 /// Maximum elements per leaf. Larger leaves would gain nothing: a search ends in one leaf, and a write moves half of
 /// it.
-pub const MAX_LEN: usize = 123;
+pub(super) const MAX_LEN: usize = 123;
 /// Size of a leaf's allocation before the slots, including the `Arc`'s two counts.
 const HEAD_BYTES: usize = 40;
 /// Number of spare slots that a leaf keeps when it shrinks.

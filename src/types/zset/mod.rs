@@ -23,7 +23,7 @@
 //!
 //! Knows nothing about keys, commands or replies.
 
-pub mod compact;
+pub(crate) mod compact;
 mod element;
 mod leaf;
 mod node;
@@ -40,10 +40,10 @@ use crate::base::memory::DefragStats;
 use crate::types::dict::{Dict, Element, hash};
 use tree::Tree;
 
-pub use element::{ElementRef, Scored};
-pub use order::{LexBound, Probe, ScoreBound};
-pub use view::{Direction, ZsetRef};
-pub use walk::{Ascending, Descending};
+pub(crate) use element::{ElementRef, Scored};
+pub(crate) use order::{LexBound, Probe, ScoreBound};
+pub(crate) use view::{Direction, ZsetRef};
+pub(crate) use walk::{Ascending, Descending};
 
 /// A sorted set in the full encoding.
 #[derive(Clone, Debug)]

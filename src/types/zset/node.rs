@@ -9,7 +9,7 @@ use super::leaf::{Leaf, MAX_LEN};
 use super::order::{self, Key, Probe, common_prefix};
 
 /// An inner node splits when it reaches this many children. Its keys take 1 KB, and a search reads about seven of them.
-pub const MAX_CHILDREN: usize = 64;
+pub(super) const MAX_CHILDREN: usize = 64;
 /// Two leaves merge if they total at most this. It is below half a leaf, so that the result of a split never qualifies.
 const MAX_MERGED_LEAF_LEN: usize = MAX_LEN / 2 - 1;
 const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN / 2;

@@ -11,11 +11,11 @@ use std::cmp::Ordering;
 use super::element::ElementRef;
 
 /// A score and the first eight bytes of a name, combined into one comparable integer.
-pub type Key = u128;
+pub(super) type Key = u128;
 
 /// Maps a score to an integer with the same ordering.
 #[inline]
-pub fn score_key(score: f64) -> u64 {
+pub(super) fn score_key(score: f64) -> u64 {
     debug_assert!(!score.is_nan());
     let bits = if score == 0.0 { 0 } else { score.to_bits() };
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
@@ -23,7 +23,7 @@ pub fn score_key(score: f64) -> u64 {
 
 /// Returns the first eight bytes of a name as a big-endian integer, padded with zeros.
 #[inline]
-pub fn prefix(name: &[u8]) -> u64 {
+pub(super) fn prefix(name: &[u8]) -> u64 {
     match name.first_chunk::<8>() {
         Some(first) => u64::from_be_bytes(*first),
         None => name.iter().rev().fold(0, |value, byte| value >> 8 | u64::from(*byte) << 56),
@@ -31,12 +31,12 @@ pub fn prefix(name: &[u8]) -> u64 {
 }
 
 #[inline]
-pub fn key(score: u64, name: &[u8]) -> Key {
+pub(super) fn key(score: u64, name: &[u8]) -> Key {
     Key::from(score) << 64 | Key::from(prefix(name))
 }
 
 /// Returns the length of the common prefix of two names.
-pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

@@ -27,7 +27,7 @@ use super::order::Probe;
 use crate::types::dict::Element;
 
 /// Maximum tree height. With at least 16 children per node, it allows far more elements than fit in memory.
-pub const MAX_HEIGHT: usize = 16;
+pub(super) const MAX_HEIGHT: usize = 16;
 
 /// The tree. Its leaves point to elements without owning them. See [`Tree::insert`].
 #[derive(Clone, Debug)]

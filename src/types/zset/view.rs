@@ -7,36 +7,29 @@ use crate::types::packed::Item;
 
 /// The order of iteration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub(crate) enum Direction {
     Ascending,
     Descending,
 }
 
 /// A borrowed sorted set in either encoding. Ranks always count from the lowest element, whatever the direction.
 #[derive(Clone, Copy, Debug)]
-pub enum ZsetRef<'a> {
+pub(crate) enum ZsetRef<'a> {
     Compact(&'a [u8]),
     Full(&'a Zset),
 }
 
 impl<'a> ZsetRef<'a> {
     #[inline]
-    pub fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         match self {
             Self::Compact(run) => compact::len(run),
             Self::Full(set) => set.len(),
         }
     }
 
-    pub fn is_empty(self) -> bool {
-        match self {
-            Self::Compact(run) => run.is_empty(),
-            Self::Full(set) => set.is_empty(),
-        }
-    }
-
     #[inline]
-    pub fn score(self, name: &[u8]) -> Option<f64> {
+    pub(crate) fn score(self, name: &[u8]) -> Option<f64> {
         match self {
             Self::Compact(run) => compact::find(run, name).map(|(_, score)| score),
             Self::Full(set) => set.score(name),
@@ -45,7 +38,7 @@ impl<'a> ZsetRef<'a> {
 
     /// Returns the rank and score of `name`.
     #[inline]
-    pub fn rank(self, name: &[u8]) -> Option<(usize, f64)> {
+    pub(crate) fn rank(self, name: &[u8]) -> Option<(usize, f64)> {
         match self {
             Self::Compact(run) => compact::find(run, name),
             Self::Full(set) => set.rank(name),
@@ -53,7 +46,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Returns the name and score at `rank`.
-    pub fn get(self, rank: usize) -> Option<(Item<'a>, f64)> {
+    pub(crate) fn get(self, rank: usize) -> Option<(Item<'a>, f64)> {
         match self {
             Self::Compact(run) => compact::get(run, rank).map(|entry| (entry.name, entry.score)),
             Self::Full(set) => set.get(rank).map(|element| (Item::Str(element.name()), element.score())),
@@ -61,7 +54,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Returns the ranks of the elements between two scores.
-    pub fn score_range(self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
+    pub(crate) fn score_range(self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
         match self {
             Self::Compact(run) => compact::score_range(run, min, max),
             Self::Full(set) => set.score_range(min, max),
@@ -69,7 +62,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Returns the ranks of the elements between two names. `direction` matters only if scores differ.
-    pub fn lex_range(self, min: LexBound<'_>, max: LexBound<'_>, direction: Direction) -> Range<usize> {
+    pub(crate) fn lex_range(self, min: LexBound<'_>, max: LexBound<'_>, direction: Direction) -> Range<usize> {
         match (self, direction) {
             (Self::Compact(run), Direction::Ascending) => compact::lex_range(run, min, max),
             (Self::Compact(run), Direction::Descending) => compact::lex_range_reversed(run, min, max),
@@ -79,7 +72,7 @@ impl<'a> ZsetRef<'a> {
 
     /// Calls `each` with the name and score of the elements in `ranks`, ignoring ranks beyond the end. A full set
     /// passes even integer names as `Item::Str`.
-    pub fn for_each(self, ranks: Range<usize>, direction: Direction, mut each: impl FnMut(Item<'a>, f64)) {
+    pub(crate) fn for_each(self, ranks: Range<usize>, direction: Direction, mut each: impl FnMut(Item<'a>, f64)) {
         match (self, direction) {
             (Self::Compact(run), Direction::Ascending) => {
                 compact::ascending(run, ranks).for_each(|entry| each(entry.name, entry.score));
@@ -97,7 +90,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Calls `each` with names and scores in ascending order, starting at `min`, until it breaks.
-    pub fn for_each_from(self, min: ScoreBound, mut each: impl FnMut(Item<'a>, f64) -> ControlFlow<()>) {
+    pub(crate) fn for_each_from(self, min: ScoreBound, mut each: impl FnMut(Item<'a>, f64) -> ControlFlow<()>) {
         let ended = match self {
             Self::Compact(run) => {
                 let ranks = compact::score_range(run, min, ScoreBound::Included(f64::INFINITY));

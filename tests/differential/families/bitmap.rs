@@ -4,7 +4,8 @@ use super::set_some_value;
 use crate::common::conn::Reply;
 use crate::generator::{Args, Family, Gen, KnownDifference, Rule, rule, with, words};
 
-pub const FAMILY: Family = Family { name: "bitmap", rules: RULES, special: None, known: KNOWN, check_dumps: true };
+pub(crate) const FAMILY: Family =
+    Family { name: "bitmap", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
 const KNOWN: &[KnownDifference] = &[
     KnownDifference {

@@ -3,7 +3,7 @@
 use crate::common::conn::{Reply, encode};
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "connection", rules: RULES, special: Some((15, raw)), known: KNOWN, check_dumps: false };
 
 const KNOWN: &[KnownDifference] = &[KnownDifference {

@@ -3,7 +3,7 @@
 use super::{set_some_value, set_with_options};
 use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "generic", rules: RULES, special: Some((40, scan)), known: &[], check_dumps: true };
 
 fn on_key(g: &mut Gen, command: &str) -> Args {

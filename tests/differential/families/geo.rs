@@ -4,7 +4,7 @@ use super::set_some_value;
 use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 
-pub const FAMILY: Family = Family { name: "geo", rules: RULES, special: None, known: KNOWN, check_dumps: true };
+pub(crate) const FAMILY: Family = Family { name: "geo", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
 const KNOWN: &[KnownDifference] = &[KnownDifference {
     reason: "places equally far away stay in the order in which they were found, where Redis leaves it to its sorting",

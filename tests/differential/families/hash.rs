@@ -3,7 +3,7 @@
 use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "hash", rules: RULES, special: Some((60, special)), known: KNOWN, check_dumps: true };
 
 const KNOWN: &[KnownDifference] = &[

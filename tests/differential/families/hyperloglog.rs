@@ -2,7 +2,7 @@
 
 use crate::generator::{Args, Compare, Family, Gen, Rule, Step, rule, rule_with, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "hyperloglog", rules: RULES, special: Some((80, special)), known: &[], check_dumps: true };
 
 fn element(g: &mut Gen) -> Vec<u8> {

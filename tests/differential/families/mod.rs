@@ -1,33 +1,33 @@
 //! The command families. Each file defines the commands to generate, how replies are compared, and the intended
 //! differences.
 
-pub mod bitmap;
-pub mod connection;
-pub mod generic;
-pub mod geo;
-pub mod hash;
-pub mod hyperloglog;
-pub mod list;
-pub mod pubsub;
-pub mod script;
-pub mod server;
-pub mod set;
-pub mod sort;
-pub mod stream;
-pub mod string;
-pub mod transaction;
-pub mod zset;
+pub(crate) mod bitmap;
+pub(crate) mod connection;
+pub(crate) mod generic;
+pub(crate) mod geo;
+pub(crate) mod hash;
+pub(crate) mod hyperloglog;
+pub(crate) mod list;
+pub(crate) mod pubsub;
+pub(crate) mod script;
+pub(crate) mod server;
+pub(crate) mod set;
+pub(crate) mod sort;
+pub(crate) mod stream;
+pub(crate) mod string;
+pub(crate) mod transaction;
+pub(crate) mod zset;
 
 use crate::generator::{Args, Gen, with, words};
 
 /// Returns a SET of a random kind of value, for the family's other commands to work on.
-pub fn set_some_value(g: &mut Gen) -> Args {
+pub(crate) fn set_some_value(g: &mut Gen) -> Args {
     let (key, value) = (g.key(), g.value());
     with(words("SET"), [key, value])
 }
 
 /// A SET with a random choice of its options, sometimes contradictory.
-pub fn set_with_options(g: &mut Gen) -> Args {
+pub(crate) fn set_with_options(g: &mut Gen) -> Args {
     let (key, value) = (g.key(), g.value());
     let mut args = with(words("SET"), [key, value]);
     for _ in 0..g.rng.below(3) {

@@ -3,7 +3,7 @@
 use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Step, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "pubsub", rules: &[], special: Some((1, step)), known: KNOWN, check_dumps: false };
 
 const KNOWN: &[KnownDifference] = &[

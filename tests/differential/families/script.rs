@@ -6,7 +6,7 @@ use super::transaction;
 use crate::generator::{Args, Compare, Family, Gen, Step, with, words};
 use sha1::{Digest, Sha1};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "script", rules: &[], special: Some((1, step)), known: &[], check_dumps: false };
 
 /// Commands, separated by commas, whose replies are the same in all versions, under the prefix of their keys.
@@ -186,7 +186,7 @@ impl Script {
 
 /// An EVAL that mixes these commands with others of all types, and sometimes fails after its writes.
 #[allow(dead_code)] // for the write load of other tests
-pub fn eval_with(g: &mut Gen, commands: Vec<Args>) -> Args {
+pub(crate) fn eval_with(g: &mut Gen, commands: Vec<Args>) -> Args {
     let mut script = Script::new(g);
     for command in commands {
         script.call(command, g);

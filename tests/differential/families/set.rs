@@ -7,7 +7,7 @@ use super::set_some_value;
 use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "set", rules: RULES, special: Some((25, sequence)), known: KNOWN, check_dumps: true };
 
 const KNOWN: &[KnownDifference] = &[KnownDifference {
@@ -16,7 +16,7 @@ const KNOWN: &[KnownDifference] = &[KnownDifference {
 }];
 
 /// Returns whether Basalt reports a listpack encoding that Redis has only from 7.2 on.
-pub fn is_newer_encoding(redis: &Reply, basalt: &Reply) -> bool {
+pub(crate) fn is_newer_encoding(redis: &Reply, basalt: &Reply) -> bool {
     let is = |reply: &Reply, name: &[u8]| matches!(reply, Reply::Bulk(text) if text == name);
     (is(redis, b"hashtable") || is(redis, b"quicklist")) && is(basalt, b"listpack")
 }

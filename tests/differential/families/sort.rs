@@ -5,7 +5,7 @@
 use super::set::is_newer_encoding;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "sort", rules: RULES, special: Some((2, sort_or_block)), known: KNOWN, check_dumps: true };
 
 const KNOWN: &[KnownDifference] = &[KnownDifference {

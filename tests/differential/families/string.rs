@@ -4,7 +4,8 @@ use super::{set_some_value, set_with_options};
 use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 
-pub const FAMILY: Family = Family { name: "string", rules: RULES, special: None, known: KNOWN, check_dumps: true };
+pub(crate) const FAMILY: Family =
+    Family { name: "string", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
 /// Redis digests an expired key's value until the key is accessed or active expiry reaches it.
 const KNOWN: &[KnownDifference] = &[KnownDifference {

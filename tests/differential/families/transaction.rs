@@ -4,7 +4,7 @@
 use super::{bitmap, generic, set_some_value, string};
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, with, words};
 
-pub const FAMILY: Family =
+pub(crate) const FAMILY: Family =
     Family { name: "transaction", rules: RULES, special: Some((2, sequence)), known: KNOWN, check_dumps: false };
 
 const KNOWN: &[KnownDifference] = &[];
@@ -35,7 +35,7 @@ fn queued(g: &mut Gen) -> Args {
 }
 
 /// Returns a key command whose reply must match byte for byte.
-pub fn exact(g: &mut Gen) -> Args {
+pub(crate) fn exact(g: &mut Gen) -> Args {
     loop {
         let (args, compare) = over_keys(g);
         if matches!(compare, Compare::Exact) {

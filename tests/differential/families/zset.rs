@@ -5,7 +5,7 @@ use crate::common::conn::Reply;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, rule, rule_with, with, words};
 use basalt::types::numbers::general_17;
 
-pub const FAMILY: Family = Family { name: "zset", rules: RULES, special: None, known: KNOWN, check_dumps: true };
+pub(crate) const FAMILY: Family = Family { name: "zset", rules: RULES, special: None, known: KNOWN, check_dumps: true };
 
 const KNOWN: &[KnownDifference] = &[
     KnownDifference {
@@ -42,7 +42,7 @@ const KNOWN: &[KnownDifference] = &[
 ];
 
 /// Returns whether the replies are equal, except that Basalt may print a 17-digit number with fewer digits.
-pub fn same_but_for_digits(redis: &Reply, basalt: &Reply) -> bool {
+pub(crate) fn same_but_for_digits(redis: &Reply, basalt: &Reply) -> bool {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<f64>().ok();
     match (redis, basalt) {
         (Reply::Array(there), Reply::Array(here)) => {
@@ -361,7 +361,7 @@ fn key_and_scores(g: &mut Gen, command: &str) -> Args {
     with(args, score_bounds(g))
 }
 
-pub const RULES: &[Rule] = &[
+pub(crate) const RULES: &[Rule] = &[
     rule(20, zadd),
     rule(2, zadd_many),
     rule(1, set_some_value),

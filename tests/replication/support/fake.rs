@@ -12,10 +12,10 @@ const POLL: Duration = Duration::from_millis(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The replication ID of every fake history.
-pub const ID: &str = "0123456789abcdef0123456789abcdef01234567";
+pub(crate) const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 
 /// The fake primary's answer to PSYNC.
-pub struct Answer {
+pub(crate) struct Answer {
     pub bytes: Vec<u8>,
     /// Whether the fake primary closes the connection after sending, instead of waiting for the replica to close it.
     pub hang_up: bool,
@@ -24,7 +24,7 @@ pub struct Answer {
 /// Called with the ID and the offset that a replica asks for.
 type Script = dyn FnMut(&str, i64) -> Answer + Send;
 
-pub struct FakePrimary {
+pub(crate) struct FakePrimary {
     pub port: u16,
     stopping: Arc<AtomicBool>,
     /// Number of links that either side has closed.
@@ -33,7 +33,7 @@ pub struct FakePrimary {
 }
 
 impl FakePrimary {
-    pub fn start(script: impl FnMut(&str, i64) -> Answer + Send + 'static) -> FakePrimary {
+    pub(crate) fn start(script: impl FnMut(&str, i64) -> Answer + Send + 'static) -> FakePrimary {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port for the fake primary");
         listener.set_nonblocking(true).expect("a listener that can be polled");
         let port = listener.local_addr().expect("a bound listener").port();
@@ -52,7 +52,7 @@ impl FakePrimary {
         FakePrimary { port, stopping, ended, thread: Some(thread) }
     }
 
-    pub fn ended(&self) -> u64 {
+    pub(crate) fn ended(&self) -> u64 {
         self.ended.load(Ordering::SeqCst)
     }
 }
@@ -79,7 +79,7 @@ fn serve(stream: TcpStream, script: &Arc<Mutex<Script>>, stop: &Arc<AtomicBool>,
 }
 
 /// Answers a replica's handshake up to PSYNC. Returns the requested replication ID and offset.
-pub fn await_psync(conn: &mut Conn) -> io::Result<(String, i64)> {
+pub(crate) fn await_psync(conn: &mut Conn) -> io::Result<(String, i64)> {
     loop {
         let words = conn.read()?.items();
         match words[0].text().to_ascii_uppercase().as_str() {
@@ -114,14 +114,14 @@ fn link(stream: TcpStream, script: &Mutex<Script>, stop: &AtomicBool) -> io::Res
 
 /// How a snapshot is announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotFraming {
+pub(crate) enum SnapshotFraming {
     Length,
     EofMark,
 }
 
 /// Builds a full resync answer: the snapshot at `offset`, then `stream`. After an end mark, a real primary sends no
 /// stream until the replica acknowledges the snapshot, because the replica may read past the mark.
-pub fn full_resync(offset: i64, form: SnapshotFraming, snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
+pub(crate) fn full_resync(offset: i64, form: SnapshotFraming, snapshot: &[u8], stream: &[u8]) -> Vec<u8> {
     const MARK: &str = "fedcba9876543210fedcba9876543210fedcba98";
     let mut bytes = format!("+FULLRESYNC {ID} {offset}\r\n").into_bytes();
     match form {
@@ -137,7 +137,7 @@ pub fn full_resync(offset: i64, form: SnapshotFraming, snapshot: &[u8], stream: 
 }
 
 /// Fetches the RDB snapshot that a node sends to a replica.
-pub fn take_snapshot(port: u16) -> io::Result<Vec<u8>> {
+pub(crate) fn take_snapshot(port: u16) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
     stream.write_all(b"REPLCONF capa eof capa psync2\r\n")?;

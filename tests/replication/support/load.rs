@@ -35,7 +35,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The kinds of commands that a load includes.
 #[derive(Clone, Copy, Debug)]
-pub struct Mix {
+pub(crate) struct Mix {
     /// FLUSHDB and SWAPDB, rarely.
     pub flush: bool,
     /// FLUSHALL, which makes a redis-server abort a snapshot that it is sending.
@@ -51,7 +51,7 @@ pub struct Mix {
 }
 
 impl Mix {
-    pub const ALL: Mix = Mix {
+    pub(crate) const ALL: Mix = Mix {
         flush: true,
         flush_all: false,
         counts: true,
@@ -60,15 +60,15 @@ impl Mix {
         pause: Duration::from_millis(2),
     };
     /// A mix without flushes or swaps.
-    pub const KEEPING: Mix = Mix { flush: false, ..Mix::ALL };
+    pub(crate) const KEEPING: Mix = Mix { flush: false, ..Mix::ALL };
 
     /// Returns a mix during which replicas can sync from a primary of this kind.
-    pub fn of(primary: Kind) -> Mix {
+    pub(crate) fn of(primary: Kind) -> Mix {
         Mix { flush_all: primary != Kind::Redis, ..Mix::ALL }
     }
 }
 
-pub struct Load {
+pub(crate) struct Load {
     port: Arc<AtomicU16>,
     stopping: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -76,7 +76,7 @@ pub struct Load {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Report {
+pub(crate) struct Report {
     /// Number of non-error replies.
     pub acknowledged: u64,
     /// Number of error replies, from refused or deliberately malformed commands.
@@ -86,7 +86,7 @@ pub struct Report {
 
 impl Load {
     #[track_caller]
-    pub fn start(port: u16, seed: u64, mix: Mix) -> Load {
+    pub(crate) fn start(port: u16, seed: u64, mix: Mix) -> Load {
         let mut make = Commands::new(&mut Conn::open(port), seed, mix);
         let port = Arc::new(AtomicU16::new(port));
         let (stopping, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -96,18 +96,18 @@ impl Load {
     }
 
     /// Writes acknowledged so far.
-    pub fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
     /// Sets the port for future connections.
-    pub fn set_port(&self, port: u16) {
+    pub(crate) fn set_port(&self, port: u16) {
         self.port.store(port, Ordering::SeqCst);
     }
 
     /// Waits until this many more writes are acknowledged.
     #[track_caller]
-    pub fn wait_for(&self, more: u64) {
+    pub(crate) fn wait_for(&self, more: u64) {
         let goal = self.acknowledged() + more;
         crate::common::wait_up_to(crate::common::WAIT_TIMEOUT * 2, "writes are acknowledged", || {
             self.acknowledged() >= goal
@@ -115,7 +115,7 @@ impl Load {
     }
 
     #[track_caller]
-    pub fn stop(mut self) -> Report {
+    pub(crate) fn stop(mut self) -> Report {
         self.stopping.store(true, Ordering::SeqCst);
         let thread = self.thread.take().expect("a load is stopped once");
         thread.join().expect("the load has not panicked")
@@ -178,14 +178,14 @@ fn round(make: &mut Commands, conn: &mut Conn, report: &mut Report) -> io::Resul
 }
 
 /// The command generator of a load.
-pub struct Commands {
+pub(crate) struct Commands {
     inner: Gen,
     mix: Mix,
 }
 
 impl Commands {
     /// Creates a generator. `conn` is used only to obtain payloads for RESTORE.
-    pub fn new(conn: &mut Conn, seed: u64, mix: Mix) -> Commands {
+    pub(crate) fn new(conn: &mut Conn, seed: u64, mix: Mix) -> Commands {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis() as i64;
         let long = "compressible ".repeat(100);
         // Use a block, because other loads may already be running.
@@ -200,7 +200,7 @@ impl Commands {
     }
 
     /// One command, or a whole block of them.
-    pub fn next(&mut self) -> Vec<Args> {
+    pub(crate) fn next(&mut self) -> Vec<Args> {
         match self.inner.rng.below(40) {
             0 => vec![words(&format!("SELECT {}", self.inner.rng.below(DATABASES)))],
             1 | 2 => self.block(),

@@ -3,17 +3,17 @@
 
 #![allow(dead_code, unused_imports)] // each suite uses a part
 
-pub mod fake;
-pub mod load;
-pub mod sync;
+pub(crate) mod fake;
+pub(crate) mod load;
+pub(crate) mod sync;
 
-pub use load::{Load, Mix};
-pub use sync::{wait_link_up, wait_synced, wait_synced_to};
+pub(crate) use load::{Load, Mix};
+pub(crate) use sync::{wait_link_up, wait_synced, wait_synced_to};
 
 /// Runs each case in its own thread, to completion, and reports those that failed. `BASALT_REPLICATION_CASES` selects
 /// the cases whose printed name contains its value.
 #[track_caller]
-pub fn in_parallel<C: std::fmt::Debug + Send>(cases: Vec<C>, run: impl Fn(&C) + Sync) {
+pub(crate) fn in_parallel<C: std::fmt::Debug + Send>(cases: Vec<C>, run: impl Fn(&C) + Sync) {
     let only = std::env::var("BASALT_REPLICATION_CASES").unwrap_or_default();
     let cases = cases.into_iter().map(|case| (format!("{case:?}"), case)).filter(|(name, _)| name.contains(&only));
     let failed: Vec<String> = std::thread::scope(|scope| {
@@ -28,7 +28,7 @@ pub fn in_parallel<C: std::fmt::Debug + Send>(cases: Vec<C>, run: impl Fn(&C) + 
 }
 
 /// Runs lines of the form `command => reply`, with the reply as `Debug` prints it.
-pub fn expect_replies(conn: &mut crate::common::Conn, script: &str) {
+pub(crate) fn expect_replies(conn: &mut crate::common::Conn, script: &str) {
     for line in script.trim().lines() {
         let (command, reply) = line.trim().split_once(" => ").expect(line);
         assert_eq!(format!("{:?}", conn.cmd(command)), reply, "{command}");

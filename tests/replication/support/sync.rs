@@ -11,7 +11,7 @@ const SYNC_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_mul(3);
 const DATABASES: usize = 16;
 
 #[track_caller]
-pub fn wait_link_up(replica: &Node) {
+pub(crate) fn wait_link_up(replica: &Node) {
     wait_up_to(SYNC_TIMEOUT, &format!("port {} has its link up", replica.port), || {
         replica.try_info().is_ok_and(|info| info.link_up())
     });
@@ -20,13 +20,13 @@ pub fn wait_link_up(replica: &Node) {
 /// Waits until every replica has reached the primary's offset and has the same keys, values and expiry times. Clients
 /// must not write to the primary meanwhile, but keys may expire.
 #[track_caller]
-pub fn wait_synced(primary: &Node, replicas: &[&Node]) {
+pub(crate) fn wait_synced(primary: &Node, replicas: &[&Node]) {
     let ports: Vec<u16> = replicas.iter().map(|node| node.port).collect();
     wait_synced_to(primary.port, &ports);
 }
 
 #[track_caller]
-pub fn wait_synced_to(primary: u16, replicas: &[u16]) {
+pub(crate) fn wait_synced_to(primary: u16, replicas: &[u16]) {
     let mut last = String::from("nothing was compared");
     let equal = |last: &mut String| {
         let compared = compare(primary, replicas);

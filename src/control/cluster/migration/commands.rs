@@ -144,7 +144,7 @@ impl Migrations {
 
     /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH. The tasks must have been driven just
     /// before.
-    pub fn accept_import(&mut self, io: &mut ShardIo, env: &Env, handover: Handover) {
+    pub(crate) fn accept_import(&mut self, io: &mut ShardIo, env: &Env, handover: Handover) {
         let socket = io.attach(handover.connection);
         let mut job = match self.job_to_establish(io, &env.config, &handover.request.args()) {
             Ok(job) => job,

@@ -26,13 +26,13 @@ impl Migrations {
     ///
     /// A restarted primary, for example, does not log the end of a removal from its previous run. A removal that is
     /// still running is announced again.
-    pub fn forget_inherited_removals(&mut self, replica: &mut ReplicaSide) {
+    pub(crate) fn forget_inherited_removals(&mut self, replica: &mut ReplicaSide) {
         self.read_slot_notes(replica);
         self.inherited.take_removals();
     }
 
     /// Forgets the primary's imports and removals, after a full sync or a change of the replication ID.
-    pub fn forget_inherited(&mut self, replica: &mut ReplicaSide) {
+    pub(crate) fn forget_inherited(&mut self, replica: &mut ReplicaSide) {
         self.forget_inherited_removals(replica);
         self.inherited.forget_imports();
         self.hidden_is_outdated = true;
@@ -41,7 +41,7 @@ impl Migrations {
     /// Finishes the removals that the former primary had begun. Slots that accept writes here keep their keys.
     ///
     /// Must be called during the promotion, when the old stream is fully applied and all keys are still locked.
-    pub fn resume_inherited_removals(
+    pub(crate) fn resume_inherited_removals(
         &mut self,
         io: &mut ShardIo,
         replica: &mut ReplicaSide,

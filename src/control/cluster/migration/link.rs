@@ -13,7 +13,7 @@ use crate::shard::ShardIo;
 use crate::slots::Endpoint;
 
 #[derive(Default)]
-pub struct Link {
+pub(super) struct Link {
     pub socket: Option<SocketId>,
     pub unsent: Vec<u8>,
     /// Whether the peer has disconnected. Data received earlier is still processed.
@@ -25,12 +25,12 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn accepted(socket: SocketId) -> Link {
+    pub(super) fn accepted(socket: SocketId) -> Link {
         Link { socket: Some(socket), ..Link::default() }
     }
 
     /// Connects and authenticates as a replica would. The caller must append exactly one command that expects a reply.
-    pub fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
+    pub(super) fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
         let tls = config.replication_tls();
         let target = Target {
             host: node.ip.clone(),
@@ -53,7 +53,7 @@ impl Link {
     }
 
     /// Starts sending the unsent bytes. Returns whether a send has begun.
-    pub fn flush(&mut self, links: &mut Links, io: &mut ShardIo) -> bool {
+    pub(super) fn flush(&mut self, links: &mut Links, io: &mut ShardIo) -> bool {
         let Some(socket) =
             self.socket.filter(|socket| !self.unsent.is_empty() && !self.is_lost && !io.is_sending(*socket))
         else {
@@ -68,7 +68,7 @@ impl Link {
         true
     }
 
-    pub fn close(&mut self, links: &mut Links, io: &mut ShardIo) {
+    pub(super) fn close(&mut self, links: &mut Links, io: &mut ShardIo) {
         if let Some(socket) = std::mem::take(self).socket {
             links.close(io, socket);
         }
@@ -76,7 +76,7 @@ impl Link {
 }
 
 impl Task {
-    pub fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>, now_ms: u64) {
+    pub(super) fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>, now_ms: u64) {
         match event {
             Event::Connected { socket, error: None } => io.start_receiving(socket),
             Event::Connected { error: Some(error), .. } => {

@@ -61,7 +61,7 @@ enum Switch {
     On(u64),
 }
 
-pub struct Migrations {
+pub(crate) struct Migrations {
     /// Outside cluster mode, slot notes in the primary's stream are ignored.
     is_in_cluster: bool,
     /// The running migrations, oldest first. No two share a slot, which bounds their number.
@@ -95,7 +95,7 @@ pub struct Migrations {
 }
 
 impl Migrations {
-    pub fn new(is_in_cluster: bool) -> Migrations {
+    pub(crate) fn new(is_in_cluster: bool) -> Migrations {
         Migrations {
             is_in_cluster,
             tasks: Vec::new(),
@@ -127,28 +127,28 @@ impl Migrations {
         self.tasks.iter_mut().find(|found| found.id == task).map(|task| &mut task.side)
     }
 
-    pub fn is_importing(&self) -> bool {
+    pub(crate) fn is_importing(&self) -> bool {
         self.tasks.iter().any(|task| task.job.hides_keys())
     }
 
     /// Whether the append-only file must be synced immediately, regardless of `appendfsync`.
-    pub fn awaits_disk(&self) -> bool {
+    pub(crate) fn awaits_disk(&self) -> bool {
         self.tasks.iter().any(Task::awaits_copies)
     }
 
     /// Returns the bytes waiting to be sent. Evicting keys to make room for them would only add more.
-    pub fn buffered_bytes(&self) -> usize {
+    pub(crate) fn buffered_bytes(&self) -> usize {
         self.tasks.iter().map(Task::buffered_bytes).sum()
     }
 
     /// Returns the received bytes that wait for the shards.
-    pub fn received_bytes(&self) -> usize {
+    pub(crate) fn received_bytes(&self) -> usize {
         let received =
             |task: &Task| if let Side::Import(import) = &task.side { import.stream.pending_bytes() } else { 0 };
         self.tasks.iter().map(received).sum()
     }
 
-    pub fn on_log(&mut self, batch: &LogBatch) {
+    pub(crate) fn on_log(&mut self, batch: &LogBatch) {
         for task in &mut self.tasks {
             if let Side::Export(export) = &mut task.side {
                 export.feed.take_batch(batch);
@@ -157,13 +157,13 @@ impl Migrations {
     }
 
     /// Records that one piece of a task's awaited work has completed.
-    pub fn on_done(&mut self, io: &mut ShardIo, task: u64) {
+    pub(crate) fn on_done(&mut self, io: &mut ShardIo, task: u64) {
         self.done.push(task);
         io.tick_again();
     }
 
     /// Handles events of the migration sockets, and returns all other events.
-    pub fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
+    pub(crate) fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
         let event = self.links.on_event(io, event)?;
         let Some(socket) = event.socket() else { return Some(event) };
         if let Some(at) = self.refused.iter().position(|refused| *refused == socket) {
@@ -179,7 +179,7 @@ impl Migrations {
     }
 
     /// Runs the migration timers, ten times per second. Returns whether there are tasks to drive.
-    pub fn on_timer(&mut self, io: &mut ShardIo, config: &Config, cluster: Option<&mut ClusterSide>) -> bool {
+    pub(crate) fn on_timer(&mut self, io: &mut ShardIo, config: &Config, cluster: Option<&mut ClusterSide>) -> bool {
         self.ended.truncate(config.cluster_slot_migration_log_max_len as usize);
         if self.tasks.is_empty() {
             return false;

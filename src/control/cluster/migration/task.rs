@@ -19,7 +19,7 @@ use crate::slots::SlotMap;
 /// The number of received bytes waiting for the shards at which reading from the link stops.
 const RECEIVED_BYTES: usize = 256 << 10;
 
-pub struct Task {
+pub(super) struct Task {
     pub id: u64,
     pub job: Job,
     pub link: Link,
@@ -30,20 +30,20 @@ pub struct Task {
     waits: Vec<u64>,
 }
 
-pub enum Side {
+pub(super) enum Side {
     Export(Box<Export>),
     Import(Box<Import>),
     /// An import whose source has not connected yet. The link carries the request to the source.
     Invitation,
 }
 
-pub struct Export {
+pub(super) struct Export {
     pub feed: Feed,
     /// When the feed began to require a write pause.
     pub repairs_since_ms: Option<u64>,
 }
 
-pub struct Import {
+pub(super) struct Import {
     pub stream: Stream,
     pub intake: Intake,
     /// A SYNCSLOTS subcommand that waits until the commands before it have run.
@@ -51,19 +51,19 @@ pub struct Import {
 }
 
 impl Task {
-    pub fn new(id: u64, job: Job, link: Link, side: Side) -> Task {
+    pub(super) fn new(id: u64, job: Job, link: Link, side: Side) -> Task {
         Task { id, job, link, side, awaited: None, waits: Vec::new() }
     }
 
-    pub fn awaits_copies(&self) -> bool {
+    pub(super) fn awaits_copies(&self) -> bool {
         !self.waits.is_empty()
     }
 
-    pub fn pauses_writes(&self) -> bool {
+    pub(super) fn pauses_writes(&self) -> bool {
         self.job.pauses_writes() || matches!(&self.side, Side::Export(export) if export.feed.needs_pause())
     }
 
-    pub fn buffered_bytes(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         self.link.unsent.len() + if let Side::Export(export) = &self.side { export.feed.held_bytes() } else { 0 }
     }
 

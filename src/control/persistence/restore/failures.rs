@@ -118,7 +118,7 @@ impl Files {
     /// Ends the process because the next command cannot be read or is not known. `pending_bytes` have been read from
     /// the start of that command on.
     #[cold]
-    pub fn cannot_restore(&self, pending_bytes: u64, error: &FollowError) {
+    pub(crate) fn cannot_restore(&self, pending_bytes: u64, error: &FollowError) {
         let Some(restore) = &self.restore else { return };
         let at = restore.read - pending_bytes;
         match error {
@@ -146,7 +146,7 @@ impl Files {
     }
 
     /// Checks the results of commands that a shard has replayed.
-    pub fn check_replayed(&mut self, config: &Config, batch: &Batch) {
+    pub(crate) fn check_replayed(&mut self, config: &Config, batch: &Batch) {
         let mut start = 0;
         for (request, response) in batch.requests.iter().zip(&batch.responses) {
             let reply = std::mem::replace(&mut start, response.end.bytes)..response.end.bytes;
@@ -162,7 +162,7 @@ impl Files {
 
     /// Ends the process because a command of the file has failed, unless the configuration allows skipping it.
     #[cold]
-    pub fn on_replay_error(&mut self, config: &Config, command: &str, error: &[u8]) {
+    pub(crate) fn on_replay_error(&mut self, config: &Config, command: &str, error: &[u8]) {
         let Some(restore) = &mut self.restore else { return };
         // A writable replica logs its primary's stream, including the commands that conflicted with local writes.
         if config.aof_load_skip_failed || !config.replica_read_only && may_depend_on_data(error) {

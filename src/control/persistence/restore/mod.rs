@@ -85,7 +85,7 @@ pub(super) struct Restore {
 }
 
 impl Restore {
-    pub fn status(&self) -> LoadingStatus {
+    pub(super) fn status(&self) -> LoadingStatus {
         LoadingStatus {
             is_async: false,
             started_ms: self.started_ms,
@@ -94,7 +94,7 @@ impl Restore {
         }
     }
 
-    pub fn log_progress(&mut self) {
+    pub(super) fn log_progress(&mut self) {
         if self.reported.elapsed() >= PROGRESS_INTERVAL {
             self.reported = Instant::now();
             let (loaded, total) = (self.read_before + self.read, self.total_bytes);
@@ -121,7 +121,7 @@ fn exit_with_error(message: &str) -> ! {
 
 impl Files {
     /// Whether a shard's message about load `id` belongs to the restore, and not to a sync.
-    pub fn is_restore(&self, id: u64) -> bool {
+    pub(crate) fn is_restore(&self, id: u64) -> bool {
         self.restore.as_ref().is_some_and(|restore| restore.id == id)
     }
 
@@ -193,7 +193,7 @@ impl Files {
     }
 
     /// Handles a shard's confirmation of loaded data.
-    pub fn on_parcel_loaded(&mut self, bytes: usize, result: &Result<(), String>) {
+    pub(crate) fn on_parcel_loaded(&mut self, bytes: usize, result: &Result<(), String>) {
         let Some(restore) = &mut self.restore else { return };
         if let Err(error) = result {
             exit_with_error(&format!("Fatal error loading {}: {error}", restore.display_path()));

@@ -13,11 +13,11 @@ use crate::shard::control::{Acknowledged, Durability, WaitFor};
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 
 /// Identifies a replica's connection by the client ID that it had on its shard.
-pub type LinkId = u64;
+pub(crate) type LinkId = u64;
 
 /// A connection that asks to be a replica.
 #[derive(Clone, Default)]
-pub struct ReplicaHandshake {
+pub(crate) struct ReplicaHandshake {
     pub capabilities: ReplicaCapabilities,
     /// Its PSYNC or SYNC.
     pub request: OwnedArgs,
@@ -32,7 +32,7 @@ pub struct ReplicaHandshake {
 }
 
 /// An input to the state machine.
-pub enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// A shard has handed over a connection.
     Joined {
         link: LinkId,
@@ -127,7 +127,7 @@ pub enum Event<'a> {
 
 /// Why a link is closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// The replica has received its final reply or everything that it requested.
     Done,
     /// The replica stopped acknowledging or reading the snapshot.
@@ -143,7 +143,7 @@ pub enum Reason {
 }
 
 /// An output of the state machine, for its driver to carry out.
-pub enum Action {
+pub(crate) enum Action {
     /// Send `out`. A link has one send in flight, until [`Event::Sent`] has reported all its bytes.
     Send {
         link: LinkId,
@@ -152,6 +152,7 @@ pub enum Action {
     /// Close the connection. No further events follow for it.
     Close {
         link: LinkId,
+        #[cfg_attr(not(test), expect(dead_code, reason = "the state machine has logged it; tests check it"))]
         reason: Reason,
     },
     /// Begin a snapshot of all shards, and turn the log on if it is off. [`Event::Cut`] or [`Event::SnapshotOver`]
@@ -225,7 +226,7 @@ pub enum Action {
 
 /// The settings that the state machine uses.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub backlog_bytes: u64,
     /// 0 keeps the backlog forever.
     pub backlog_ttl_s: u64,

@@ -51,7 +51,7 @@ fn is_at(link: &Link, (host, port): &(String, i64)) -> bool {
 }
 
 impl Primary {
-    pub fn failover_status(&self) -> observe::replication::Failover {
+    pub(crate) fn failover_status(&self) -> observe::replication::Failover {
         match self.failover {
             Failover::None => observe::replication::Failover::None,
             Failover::WaitForSync { .. } => observe::replication::Failover::WaitingForSync,
@@ -60,7 +60,7 @@ impl Primary {
     }
 
     /// Starts a FAILOVER, or returns the error reply.
-    pub fn fail_over(&mut self, request: FailoverRequest, now_ms: u64) -> Result<(), &'static str> {
+    pub(crate) fn fail_over(&mut self, request: FailoverRequest, now_ms: u64) -> Result<(), &'static str> {
         let FailoverRequest { to, timeout_ms, force } = request;
         if self.failover != Failover::None {
             return Err("ERR FAILOVER already in progress.");
@@ -91,7 +91,7 @@ impl Primary {
     }
 
     /// Handles FAILOVER ABORT. Returns the error reply if there is nothing to abort.
-    pub fn abort_failover(&mut self) -> Result<(), &'static str> {
+    pub(crate) fn abort_failover(&mut self) -> Result<(), &'static str> {
         if self.failover == Failover::None {
             return Err("ERR No failover in progress.");
         }
@@ -181,7 +181,7 @@ impl Primary {
     }
 
     /// Whether the node that is asked to take over has acknowledged every write.
-    pub fn is_successor_synced(&self) -> bool {
+    pub(crate) fn is_successor_synced(&self) -> bool {
         matches!(self.failover, Failover::InProgress { is_synced: true, .. })
     }
 

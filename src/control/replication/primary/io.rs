@@ -31,10 +31,10 @@ use crate::snapshot::SnapshotFormat;
 use crate::transaction::waiters::Waiter;
 
 /// The token of the descriptor that signals completions from the spool thread.
-pub const SPOOLS: u32 = 16;
+pub(crate) const SPOOLS: u32 = 16;
 
 /// The receiver of a wait's result: the number of acknowledging replicas, or `None` if the node became a replica.
-pub enum Waiting {
+pub(crate) enum Waiting {
     /// A slot import, identified by its task.
     Migration(u64),
     /// A client blocked in WAIT.
@@ -46,7 +46,7 @@ pub enum Waiting {
 }
 
 /// The primary's state machine and its sockets.
-pub struct PrimarySide {
+pub(crate) struct PrimarySide {
     pub machine: Primary,
     started: Instant,
     sockets: HashMap<SocketId, LinkId>,
@@ -68,7 +68,7 @@ pub struct PrimarySide {
 }
 
 impl PrimarySide {
-    pub fn new(config: &Config, id: String) -> PrimarySide {
+    pub(crate) fn new(config: &Config, id: String) -> PrimarySide {
         PrimarySide {
             machine: Primary::new(id, settings(config), 0),
             started: Instant::now(),
@@ -86,7 +86,7 @@ impl PrimarySide {
         }
     }
 
-    pub fn set_config(&mut self, config: &Config) {
+    pub(crate) fn set_config(&mut self, config: &Config) {
         let now_ms = self.now_ms();
         self.machine.set_settings(settings(config), now_ms);
     }
@@ -97,7 +97,7 @@ impl PrimarySide {
     }
 
     /// Whether this is the socket of a replica.
-    pub fn has(&self, socket: SocketId) -> bool {
+    pub(crate) fn has(&self, socket: SocketId) -> bool {
         self.sockets.contains_key(&socket)
     }
 
@@ -131,7 +131,7 @@ impl PrimarySide {
     }
 
     /// Translates an event on a replica's socket for the state machine. [`Self::has`] must be true for the socket.
-    pub fn on_socket_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<Event<'a>> {
+    pub(crate) fn on_socket_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<Event<'a>> {
         match event {
             SocketEvent::Received { socket, data } => {
                 Some(Event::Received { link: *self.sockets.get(&socket)?, bytes: data })
@@ -169,19 +169,19 @@ impl PrimarySide {
     }
 
     /// Whether a wait from [`ControlExecutor::wait_for`] is still pending.
-    pub fn is_waiting(&self, who: u64) -> bool {
+    pub(crate) fn is_waiting(&self, who: u64) -> bool {
         self.waiting.contains_key(&who)
     }
 
     /// CLIENT KILL: closes the links of these clients and returns their number. Run the machine's actions afterwards.
-    pub fn kill(&mut self, clients: &[u64]) -> usize {
+    pub(crate) fn kill(&mut self, clients: &[u64]) -> usize {
         let now_ms = self.now_ms();
         clients.iter().filter(|id| self.machine.kill(**id, now_ms)).count()
     }
 
     /// Starts a FAILOVER, or aborts it if `request` is `None`. The error is the reply. Run the machine's actions
     /// afterwards.
-    pub fn fail_over(&mut self, request: Option<FailoverRequest>) -> Result<(), &'static str> {
+    pub(crate) fn fail_over(&mut self, request: Option<FailoverRequest>) -> Result<(), &'static str> {
         let now_ms = self.now_ms();
         match request {
             Some(request) => self.machine.fail_over(request, now_ms),
@@ -190,17 +190,17 @@ impl PrimarySide {
     }
 
     /// Whether there is a backlog from which replicas can resume.
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         self.machine.stream().backlog().is_some()
     }
 
     /// Whether the next PSYNC asks the primary to take over.
-    pub fn fails_over(&self) -> bool {
+    pub(crate) fn fails_over(&self) -> bool {
         self.fails_over
     }
 
     /// Resumes client writes after a failover, unless another failover has begun.
-    pub fn end_hold(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
+    pub(crate) fn end_hold(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
         if self.machine.failover_status() != Failover::None {
             return;
         }
@@ -209,7 +209,7 @@ impl PrimarySide {
     }
 
     /// Adds the stream, the backlog and the replicas to `status`.
-    pub fn describe(&self, status: &mut Status) {
+    pub(crate) fn describe(&self, status: &mut Status) {
         let machine = &self.machine;
         let history = machine.stream().history();
         status.id = history.id().to_owned();
@@ -229,7 +229,12 @@ impl PrimarySide {
 
     /// Aborts a snapshot on all shards. One that has not started never starts, but its cut is still reported.
     /// Returns the event that ends the snapshot, unless it has to wait for that cut.
-    pub fn abort_snapshot(&mut self, io: &mut ShardIo, id: u64, error: Option<String>) -> Option<Event<'static>> {
+    pub(crate) fn abort_snapshot(
+        &mut self,
+        io: &mut ShardIo,
+        id: u64,
+        error: Option<String>,
+    ) -> Option<Event<'static>> {
         order_all(io, || Order::AbortSnapshot { id });
         if self.pending_cut == Some(id) {
             self.outcome_after_cut = Some(error);
@@ -240,7 +245,7 @@ impl PrimarySide {
     }
 
     /// Grants a shard credit for `bytes` more bytes of a snapshot. The grant is sent at the end of the tick.
-    pub fn grant_snapshot(&mut self, io: &mut ShardIo, id: u64, shard: usize, bytes: usize) {
+    pub(crate) fn grant_snapshot(&mut self, io: &mut ShardIo, id: u64, shard: usize, bytes: usize) {
         if self.granted_snapshot != id {
             self.flush_grants(io);
             self.granted_snapshot = id;
@@ -289,7 +294,7 @@ impl PrimarySide {
     }
 
     /// Takes the completions of the spool threads, as events for the state machine.
-    pub fn spool_events(&mut self) -> Vec<Event<'static>> {
+    pub(crate) fn spool_events(&mut self) -> Vec<Event<'static>> {
         let Some(spools) = &mut self.spools else { return Vec::new() };
         let event = |done| match done {
             Completion::Written { spool, result } => Event::SpoolWritten { spool, result },
@@ -320,7 +325,7 @@ fn begin_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: bool)
 
 impl ControlExecutor {
     /// Accepts a replica's connection that a shard has handed over.
-    pub fn on_handover(&mut self, io: &mut ShardIo, handover: Handover) {
+    pub(crate) fn on_handover(&mut self, io: &mut ShardIo, handover: Handover) {
         let link = handover.client_id;
         let (joined, rest) = self.primary.accept(io, &self.env, handover);
         self.drive_primary(io, joined);
@@ -331,7 +336,7 @@ impl ControlExecutor {
 
     /// Starts a wait until `replicas` replicas, or all if `None`, have the target writes. The result goes to `waiting`.
     /// Returns the number with which to cancel the wait.
-    pub fn wait_for(
+    pub(crate) fn wait_for(
         &mut self,
         io: &mut ShardIo,
         replicas: Option<usize>,
@@ -349,20 +354,20 @@ impl ControlExecutor {
     }
 
     /// Cancels a wait.
-    pub fn cancel_wait(&mut self, io: &mut ShardIo, who: u64) {
+    pub(crate) fn cancel_wait(&mut self, io: &mut ShardIo, who: u64) {
         self.primary.waiting.remove(&who);
         self.drive_primary(io, Event::WaitOver { who });
     }
 
     /// Passes an event to the state machine and carries out the resulting actions.
-    pub fn drive_primary(&mut self, io: &mut ShardIo, event: Event<'_>) {
+    pub(crate) fn drive_primary(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.handle(event, now_ms);
         self.run_primary_actions(io);
     }
 
     /// Issues the sends of this tick.
-    pub fn flush_primary(&mut self, io: &mut ShardIo) {
+    pub(crate) fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.flush(now_ms);
         let uncounted_bytes = self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes();

@@ -113,7 +113,7 @@ impl Primary {
     }
 
     /// Sets the function libraries for a replica that requests only functions.
-    pub fn set_libraries(&mut self, libraries: Vec<bytes::Bytes>) {
+    pub(crate) fn set_libraries(&mut self, libraries: Vec<bytes::Bytes>) {
         self.header.libraries = libraries;
     }
 

@@ -27,7 +27,7 @@ const MAX_INPUT_BYTES: usize = 512 << 10;
 
 /// A replica's progress through synchronisation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub(super) enum Phase {
     /// Waiting for the next snapshot.
     Waiting { since_ms: u64 },
     /// Its snapshot has been requested, or is being written to a file first.
@@ -61,7 +61,7 @@ struct InFlightSend {
 
 /// A message received from a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReplicaCommand {
+pub(super) enum ReplicaCommand {
     /// A newline: the replica is alive but busy.
     Alive,
     Ack {
@@ -76,7 +76,7 @@ pub enum ReplicaCommand {
     ProtocolError(String),
 }
 
-pub struct Link {
+pub(super) struct Link {
     pub id: LinkId,
     pub handshake: ReplicaHandshake,
     pub phase: Phase,
@@ -106,7 +106,7 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn new(id: LinkId, handshake: ReplicaHandshake, old: bool, now_ms: u64) -> Link {
+    pub(super) fn new(id: LinkId, handshake: ReplicaHandshake, old: bool, now_ms: u64) -> Link {
         Link {
             id,
             handshake,
@@ -129,7 +129,7 @@ impl Link {
     }
 
     /// Returns the replica's name for log lines.
-    pub fn display(&self) -> String {
+    pub(super) fn display(&self) -> String {
         match (self.ip(), self.handshake.capabilities.listening_port) {
             (None, _) => format!("client id #{}", self.id),
             (Some(ip), 0) => format!("{ip}:<unknown-replica-port>"),
@@ -139,7 +139,7 @@ impl Link {
     }
 
     /// Returns the announced IP address, or else the peer's.
-    pub fn ip(&self) -> Option<String> {
+    pub(super) fn ip(&self) -> Option<String> {
         let announced = &self.handshake.capabilities.ip_address;
         if !announced.is_empty() {
             return Some(announced.clone());
@@ -148,22 +148,22 @@ impl Link {
     }
 
     /// Whether the replica counts as online, by Redis's definition.
-    pub fn is_online(&self) -> bool {
+    pub(super) fn is_online(&self) -> bool {
         matches!(self.phase, Phase::Online | Phase::Loading)
     }
 
     /// Returns the seconds since the last acknowledgement.
-    pub fn lag_s(&self, now_ms: u64) -> u64 {
+    pub(super) fn lag_s(&self, now_ms: u64) -> u64 {
         if self.is_online() { now_ms.saturating_sub(self.ack_ms) / 1000 } else { 0 }
     }
 
     /// Returns the number of stream bytes not yet sent to the replica.
-    pub fn pending(&self, end: u64) -> u64 {
+    pub(super) fn pending(&self, end: u64) -> u64 {
         let in_flight = self.in_flight.filter(|flight| flight.kind == Kind::Stream).map_or(0, |flight| flight.left);
         self.position.map_or(0, |position| end - position) + in_flight as u64
     }
 
-    pub fn status(&self, end: u64, now_ms: u64, now_unix_ms: u64) -> ReplicaStatus {
+    pub(super) fn status(&self, end: u64, now_ms: u64, now_unix_ms: u64) -> ReplicaStatus {
         ReplicaStatus {
             client_id: self.id,
             ip: self.ip().unwrap_or_default(),
@@ -190,33 +190,33 @@ impl Link {
     // Output
 
     /// Queues a reply, ahead of any other output that is not yet in flight.
-    pub fn reply(&mut self, text: &str) {
+    pub(super) fn reply(&mut self, text: &str) {
         self.replies.extend_from_slice(text.as_bytes());
     }
 
-    pub fn reply_bytes(&mut self, bytes: &[u8]) {
+    pub(super) fn reply_bytes(&mut self, bytes: &[u8]) {
         self.replies.extend_from_slice(bytes);
     }
 
     /// Queues a keepalive newline for a waiting replica, unless earlier output is still pending.
-    pub fn keep_alive(&mut self) {
+    pub(super) fn keep_alive(&mut self) {
         if self.in_flight.is_none() && self.replies.is_empty() {
             self.reply("\n");
         }
     }
 
     /// Whether all replies have been sent and no send is in flight.
-    pub fn is_drained(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         self.in_flight.is_none() && self.replies.is_empty()
     }
 
     /// Whether a send is in flight.
-    pub fn is_sending(&self) -> bool {
+    pub(super) fn is_sending(&self) -> bool {
         self.in_flight.is_some()
     }
 
     /// Stores the requested part of the spool file.
-    pub fn file_part(&mut self, part: bytes::Bytes) {
+    pub(super) fn file_part(&mut self, part: bytes::Bytes) {
         if let Phase::File { asked, .. } = &mut self.phase {
             *asked = false;
             self.file_part = Some(part);
@@ -224,7 +224,7 @@ impl Link {
     }
 
     /// Returns the offset and length of the next spool read, if one is needed, and marks it as requested.
-    pub fn next_file_read(&mut self) -> Option<(u64, usize)> {
+    pub(super) fn next_file_read(&mut self) -> Option<(u64, usize)> {
         let Phase::File { taken, len, asked, .. } = &mut self.phase else { return None };
         if *asked || self.file_part.is_some() || taken == len {
             return None;
@@ -235,7 +235,7 @@ impl Link {
 
     /// Fills `out` with the next output, taking the stream only up to `sendable`. Leaves it empty if there is nothing
     /// to send or a send is in flight.
-    pub fn take(&mut self, stream: &Stream, sendable: u64, snapshot: Option<&Snapshot>, out: &mut Out) {
+    pub(super) fn take(&mut self, stream: &Stream, sendable: u64, snapshot: Option<&Snapshot>, out: &mut Out) {
         if self.in_flight.is_some() {
             return;
         }
@@ -278,7 +278,7 @@ impl Link {
     }
 
     /// Records that `bytes` bytes have been sent.
-    pub fn sent(&mut self, bytes: usize, now_ms: u64) {
+    pub(super) fn sent(&mut self, bytes: usize, now_ms: u64) {
         self.active_ms = now_ms;
         self.sent_bytes += bytes as u64;
         let Some(flight) = &mut self.in_flight else { return };
@@ -293,26 +293,26 @@ impl Link {
     }
 
     /// Whether the replica depends on the current snapshot.
-    pub fn wants_snapshot(&self) -> bool {
+    pub(super) fn wants_snapshot(&self) -> bool {
         matches!(self.phase, Phase::AwaitingSnapshot | Phase::Snapshot { .. })
     }
 
     /// Returns how many bytes of a diskless snapshot have been sent.
-    pub fn snapshot_bytes_sent(&self) -> Option<u64> {
+    pub(super) fn snapshot_bytes_sent(&self) -> Option<u64> {
         let Phase::Snapshot { taken } = self.phase else { return None };
         let in_flight = self.in_flight.filter(|flight| flight.kind == Kind::Snapshot).map_or(0, |flight| flight.left);
         Some(taken - in_flight as u64)
     }
 
     /// Whether the whole spool file has been sent.
-    pub fn has_sent_file(&self) -> bool {
+    pub(super) fn has_sent_file(&self) -> bool {
         matches!(self.phase, Phase::File { taken, len, .. } if taken == len) && self.is_drained()
     }
 
     // Input
 
     /// Parses received bytes and passes each message to `on_command` until it returns false.
-    pub fn received(
+    pub(super) fn received(
         &mut self,
         bytes: &[u8],
         now_ms: u64,

@@ -16,7 +16,7 @@
 mod event;
 mod failover;
 mod full_sync;
-pub mod io;
+pub(crate) mod io;
 mod join;
 mod link;
 mod output_limit;
@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 
 use tracing::{info, warn};
 
-pub use event::{Action, Event, LinkId, Reason, ReplicaHandshake, Settings};
+pub(crate) use event::{Action, Event, LinkId, Reason, ReplicaHandshake, Settings};
 use failover::{Failover, Successor};
 use link::{Link, Phase, ReplicaCommand};
 use wait::Waits;
@@ -67,7 +67,7 @@ enum Role {
     },
 }
 
-pub struct Primary {
+pub(crate) struct Primary {
     settings: Settings,
     role: Role,
     stream: Stream,
@@ -111,7 +111,7 @@ pub struct Primary {
 
 impl Primary {
     /// Creates a primary without replicas, with replication ID `id`.
-    pub fn new(id: String, settings: Settings, now_ms: u64) -> Primary {
+    pub(crate) fn new(id: String, settings: Settings, now_ms: u64) -> Primary {
         Primary {
             stream: Stream::new(id, settings.backlog_bytes),
             settings,
@@ -144,7 +144,7 @@ impl Primary {
     }
 
     /// Applies changed settings.
-    pub fn set_settings(&mut self, settings: Settings, now_ms: u64) {
+    pub(crate) fn set_settings(&mut self, settings: Settings, now_ms: u64) {
         self.stream.set_backlog_bytes(settings.backlog_bytes);
         self.settings = settings;
         // A new `min-replicas-max-lag` must apply to the very next write.
@@ -152,12 +152,12 @@ impl Primary {
     }
 
     /// Returns the pending actions. Call it after each [`Primary::handle`] and [`Primary::flush`].
-    pub fn take_actions(&mut self) -> Vec<Action> {
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
     /// Keeps the buffer of a completed send for reuse.
-    pub fn recycle(&mut self, mut out: Out) {
+    pub(crate) fn recycle(&mut self, mut out: Out) {
         const KEPT: usize = 16;
         const KEPT_BYTES: usize = 1 << 20;
         if self.spare.len() < KEPT && out.buf.capacity() <= KEPT_BYTES {
@@ -166,24 +166,23 @@ impl Primary {
         }
     }
 
-    pub fn stream(&self) -> &Stream {
+    pub(crate) fn stream(&self) -> &Stream {
         &self.stream
     }
 
-    pub fn counters(&self) -> Counters {
+    pub(crate) fn counters(&self) -> Counters {
         self.counters
     }
 
-    pub fn backlog_status(&self) -> Option<BacklogStatus> {
+    pub(crate) fn backlog_status(&self) -> Option<BacklogStatus> {
         self.stream.backlog().map(|backlog| BacklogStatus {
-            size: backlog.size(),
             bytes: backlog.memory(),
             first_offset: backlog.start() + 1,
             length: backlog.histlen(),
         })
     }
 
-    pub fn replicas(&self, now_ms: u64, now_unix_ms: u64) -> Vec<ReplicaStatus> {
+    pub(crate) fn replicas(&self, now_ms: u64, now_unix_ms: u64) -> Vec<ReplicaStatus> {
         let end = self.stream.offset();
         self.links
             .values()
@@ -193,19 +192,19 @@ impl Primary {
     }
 
     /// Returns the memory held for lagging replicas beyond the configured backlog size.
-    pub fn replicas_bytes(&self) -> usize {
+    pub(crate) fn replicas_bytes(&self) -> usize {
         self.stream.bytes().map_or(0, |backlog| backlog.memory().saturating_sub(backlog.size() as usize))
     }
 
     /// CLIENT KILL: closes a link and returns whether it existed.
-    pub fn kill(&mut self, id: LinkId, now_ms: u64) -> bool {
+    pub(crate) fn kill(&mut self, id: LinkId, now_ms: u64) -> bool {
         let there = self.links.contains_key(&id);
         self.close(id, Reason::Killed, now_ms);
         there
     }
 
     /// Handles one event.
-    pub fn handle(&mut self, event: Event<'_>, now_ms: u64) {
+    pub(crate) fn handle(&mut self, event: Event<'_>, now_ms: u64) {
         match event {
             Event::Joined { link, handshake } => self.join(link, *handshake, now_ms),
             Event::Received { link, bytes } => self.received(link, bytes, now_ms),
@@ -246,7 +245,7 @@ impl Primary {
     }
 
     /// Issues the sends, after the events of a tick.
-    pub fn flush(&mut self, now_ms: u64) {
+    pub(crate) fn flush(&mut self, now_ms: u64) {
         if self.may_add_to_stream() && std::mem::take(&mut self.wants_acks) {
             self.stream.append(GETACK);
         }
@@ -386,7 +385,7 @@ impl Primary {
     }
 
     /// Returns a link's name for log lines.
-    pub fn display(&self, id: LinkId) -> String {
+    pub(crate) fn display(&self, id: LinkId) -> String {
         self.links.get(&id).map_or_else(|| format!("client id #{id}"), Link::display)
     }
 

@@ -15,24 +15,24 @@ pub(super) enum Saving {
 }
 
 impl Saving {
-    pub fn is_on(self) -> bool {
+    pub(super) fn is_on(self) -> bool {
         self != Saving::No
     }
 
-    pub fn awaits_cut(self) -> bool {
+    pub(super) fn awaits_cut(self) -> bool {
         self == Saving::AwaitsCut
     }
 }
 
 impl Primary {
     /// Whether a snapshot for a file can start. If not, [`Action::MaySave`] reports when it can.
-    pub fn may_save(&self) -> bool {
+    pub(crate) fn may_save(&self) -> bool {
         let is_leaving = matches!(self.role, Role::Leaving { .. });
         self.snapshot.is_none() && !self.saving.is_on() && !self.is_log_turning_off && !is_leaving
     }
 
     /// Registers a snapshot for a file and returns its ID. With `in_stream`, its stream offset will be determined.
-    pub fn begin_saving(&mut self, in_stream: bool) -> u64 {
+    pub(crate) fn begin_saving(&mut self, in_stream: bool) -> u64 {
         debug_assert!(self.may_save());
         self.saving = if in_stream { Saving::AwaitsCut } else { Saving::Runs };
         if in_stream {
@@ -43,13 +43,13 @@ impl Primary {
     }
 
     /// Whether a snapshot for a file is waiting for its stream offset.
-    pub fn awaits_cut(&self) -> bool {
+    pub(crate) fn awaits_cut(&self) -> bool {
         self.saving.awaits_cut()
     }
 
     /// Records the cut of the snapshot for a file. Returns the offset if known; otherwise [`Action::SavedAt`] reports
     /// it.
-    pub fn cut_saving(&mut self, at: CutAt) -> Option<u64> {
+    pub(crate) fn cut_saving(&mut self, at: CutAt) -> Option<u64> {
         let offset = self.stream.cut(at);
         if offset.is_some() {
             self.saving = Saving::Runs;
@@ -58,7 +58,7 @@ impl Primary {
     }
 
     /// Ends the snapshot for a file, successful or not.
-    pub fn end_saving(&mut self, now_ms: u64) {
+    pub(crate) fn end_saving(&mut self, now_ms: u64) {
         if std::mem::take(&mut self.saving).awaits_cut() {
             self.stream.cancel_cut();
         }
@@ -74,36 +74,36 @@ impl Primary {
     }
 
     /// Ends the stream for shutdown, and closes the links that are not online yet.
-    pub fn begin_shutdown(&mut self, now_ms: u64) {
+    pub(crate) fn begin_shutdown(&mut self, now_ms: u64) {
         self.is_shutting_down = true;
         self.drop_joining(now_ms);
     }
 
     /// Reverts [`Primary::begin_shutdown`].
-    pub fn cancel_shutdown(&mut self) {
+    pub(crate) fn cancel_shutdown(&mut self) {
         self.is_shutting_down = false;
     }
 
     /// Records that the append-only file is synced up to `position`, or with `None` that there is no file.
     /// `is_recoverable` means that a restart would load it.
-    pub fn saved_to(&mut self, position: Option<u64>, is_recoverable: bool) {
+    pub(crate) fn saved_to(&mut self, position: Option<u64>, is_recoverable: bool) {
         self.stream.update_follower(&mut self.file_follower, position);
         self.is_file_recoverable = is_recoverable;
         self.answer_waits();
     }
 
     /// Returns the offset up to which the data would survive a restart.
-    pub fn on_disk(&self) -> Option<u64> {
+    pub(crate) fn on_disk(&self) -> Option<u64> {
         self.file_follower.as_ref().filter(|_| self.is_file_recoverable).map(|follower| self.stream.position(follower))
     }
 
     /// Limits the stream sent to replicas. Beyond `position` they would be ahead of this node after a crash, and could
     /// not resync partially.
-    pub fn send_up_to(&mut self, position: u64) {
+    pub(crate) fn send_up_to(&mut self, position: u64) {
         self.sendable = position;
     }
 
-    pub fn has_replicas(&self) -> bool {
+    pub(crate) fn has_replicas(&self) -> bool {
         !self.links.is_empty()
     }
 }

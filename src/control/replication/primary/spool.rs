@@ -28,13 +28,13 @@ enum Job {
 }
 
 /// A completed job of a spool thread.
-pub enum Completion {
+pub(super) enum Completion {
     Written { spool: u64, result: Result<usize, String> },
     Read { spool: u64, link: LinkId, result: Result<Bytes, String> },
 }
 
 /// The spool files, by snapshot ID.
-pub struct Spools {
+pub(super) struct Spools {
     files: HashMap<u64, Sender<Job>>,
     sender: Sender<Completion>,
     receiver: Receiver<Completion>,
@@ -43,19 +43,19 @@ pub struct Spools {
 }
 
 impl Spools {
-    pub fn new() -> io::Result<Spools> {
+    pub(super) fn new() -> io::Result<Spools> {
         let (sender, receiver) = mpsc::channel();
         let signal = Arc::new(Signal::new()?);
         Ok(Spools { files: HashMap::new(), sender, receiver, signal })
     }
 
     /// Returns the descriptor to watch for completions.
-    pub fn fd(&self) -> RawFd {
+    pub(super) fn fd(&self) -> RawFd {
         self.signal.fd()
     }
 
     /// Creates a file in the working directory (`dir`). A failure is reported by the first write.
-    pub fn open(&mut self, spool: u64) {
+    pub(super) fn open(&mut self, spool: u64) {
         let (jobs, receiver) = mpsc::channel();
         let (done, signal) = (self.sender.clone(), self.signal.clone());
         let started = thread::Builder::new().name(format!("spool-{spool}")).spawn(move || {
@@ -76,11 +76,11 @@ impl Spools {
         }
     }
 
-    pub fn write(&mut self, spool: u64, bytes: Bytes) {
+    pub(super) fn write(&mut self, spool: u64, bytes: Bytes) {
         self.submit(spool, Job::Write(bytes));
     }
 
-    pub fn read(&mut self, spool: u64, link: LinkId, offset: u64, len: usize) {
+    pub(super) fn read(&mut self, spool: u64, link: LinkId, offset: u64, len: usize) {
         self.submit(spool, Job::Read { link, offset, len });
     }
 
@@ -98,12 +98,12 @@ impl Spools {
     }
 
     /// Closes a file, which ends its thread.
-    pub fn close(&mut self, spool: u64) {
+    pub(super) fn close(&mut self, spool: u64) {
         self.files.remove(&spool);
     }
 
     /// Returns the jobs completed since the last call.
-    pub fn completions(&mut self) -> Vec<Completion> {
+    pub(super) fn completions(&mut self) -> Vec<Completion> {
         self.signal.take();
         self.receiver.try_iter().collect()
     }

@@ -23,15 +23,15 @@ struct Wait {
 
 /// The pending waits, in arrival order.
 #[derive(Default)]
-pub struct Waits(Vec<Wait>);
+pub(super) struct Waits(Vec<Wait>);
 
 impl Waits {
-    pub fn remove(&mut self, who: u64) {
+    pub(super) fn remove(&mut self, who: u64) {
         self.0.retain(|wait| wait.who != who);
     }
 
     /// Removes all waits and returns their IDs.
-    pub fn clear(&mut self) -> Vec<u64> {
+    pub(super) fn clear(&mut self) -> Vec<u64> {
         self.0.drain(..).map(|wait| wait.who).collect()
     }
 }
@@ -106,7 +106,7 @@ impl Primary {
     }
 
     /// Ends the waits for the local append-only file, which has been turned off.
-    pub fn on_aof_disabled(&mut self) {
+    pub(crate) fn on_aof_disabled(&mut self) {
         let mut waits = std::mem::take(&mut self.waits.0);
         waits.retain(|wait| {
             let waits_on = wait.place != Durability::Disk { local: true };

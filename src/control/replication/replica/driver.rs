@@ -69,7 +69,7 @@ impl ControlExecutor {
     }
 
     /// Handles an event on the primary's socket. `ReplicaSide::has` must be true for the socket.
-    pub fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
+    pub(crate) fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
             SocketEvent::Connected { error: None, .. } => {
                 self.drive_link(io, Event::Connected);
@@ -154,7 +154,7 @@ impl ControlExecutor {
     }
 
     /// Pauses the stream. `then` runs once everything taken from it is applied.
-    pub fn hold_stream(&mut self, io: &mut ShardIo, then: WhenDrained) {
+    pub(crate) fn hold_stream(&mut self, io: &mut ShardIo, then: WhenDrained) {
         self.replica.holds += 1;
         self.replica.when_drained.push(then);
         self.run_if_drained(io);
@@ -167,7 +167,7 @@ impl ControlExecutor {
     }
 
     /// Undoes one [`ControlExecutor::hold_stream`].
-    pub fn release_stream(&mut self, io: &mut ShardIo) {
+    pub(crate) fn release_stream(&mut self, io: &mut ShardIo) {
         self.replica.holds -= 1;
         if !self.replica.is_held() {
             self.catch_up(io);

@@ -22,7 +22,7 @@ impl ReplicaSide {
         }
     }
 
-    pub fn on_watchers_found(&mut self, is_watched: bool) {
+    pub(crate) fn on_watchers_found(&mut self, is_watched: bool) {
         self.looks_for_sentinels = false;
         if is_watched {
             let now_ms = self.now_ms();
@@ -32,7 +32,7 @@ impl ReplicaSide {
 
     /// Lets the node copy a primary that a command has named, even if it is empty. An order that is already fulfilled
     /// does not apply to a later restart of the primary.
-    pub fn obey_choice_of_primary(&mut self) {
+    pub(crate) fn obey_choice_of_primary(&mut self) {
         let now_ms = self.now_ms();
         if !self.is_streaming()
             && self.guard.order()

@@ -31,7 +31,7 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
 
 /// The buffer size for one receive of snapshot data.
-pub const RECEIVE_BYTES: usize = 256 * 1024;
+pub(crate) const RECEIVE_BYTES: usize = 256 * 1024;
 /// The limit on unsent bytes to the primary. Further output is dropped, because the primary is not reading it anyway.
 const UNSENT_BYTES: usize = 64 * 1024;
 const REPORT_INTERVAL_MS: u64 = 1000;
@@ -39,7 +39,7 @@ const REPORT_INTERVAL_MS: u64 = 1000;
 const RESOLVED: u32 = 17;
 
 /// A continuation that runs once everything taken from the stream is applied.
-pub type WhenDrained = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo)>;
+pub(crate) type WhenDrained = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo)>;
 
 /// The connection to the primary.
 struct Connection {
@@ -51,7 +51,7 @@ struct Connection {
 }
 
 /// The replica's state on the control executor.
-pub struct ReplicaSide {
+pub(crate) struct ReplicaSide {
     started: Instant,
     target: Option<PrimaryAddress>,
     pub(super) link: Option<Link>,
@@ -92,7 +92,7 @@ pub struct ReplicaSide {
 }
 
 impl ReplicaSide {
-    pub fn new(applier: Applier, is_in_cluster: bool) -> ReplicaSide {
+    pub(crate) fn new(applier: Applier, is_in_cluster: bool) -> ReplicaSide {
         ReplicaSide {
             started: Instant::now(),
             target: None,
@@ -123,12 +123,12 @@ impl ReplicaSide {
     }
 
     /// Returns the primary that the node follows.
-    pub fn target(&self) -> Option<&PrimaryAddress> {
+    pub(crate) fn target(&self) -> Option<&PrimaryAddress> {
         self.target.as_ref()
     }
 
     /// Whether this is the socket to the primary.
-    pub fn has(&self, socket: SocketId) -> bool {
+    pub(crate) fn has(&self, socket: SocketId) -> bool {
         self.connection.as_ref().is_some_and(|connection| connection.socket == socket)
     }
 
@@ -137,39 +137,39 @@ impl ReplicaSide {
     }
 
     /// Whether the stream has units that the shards are too busy to take.
-    pub fn has_pending_units(&self) -> bool {
+    pub(crate) fn has_pending_units(&self) -> bool {
         self.has_pending_units
     }
 
     /// Whether a full sync is in progress.
-    pub fn is_synchronising(&self) -> bool {
+    pub(crate) fn is_synchronising(&self) -> bool {
         self.sync.is_some()
     }
 
     /// Whether the data were dropped for a snapshot that has not been installed. The node's files then hold more
     /// than its memory.
-    pub fn has_dropped_data(&self) -> bool {
+    pub(crate) fn has_dropped_data(&self) -> bool {
         matches!(self.position_state, PositionState::Dropped)
     }
 
     /// Records that the node starts from files last written `age` ago.
-    pub fn note_age_of_files(&mut self, age: Duration) {
+    pub(crate) fn note_age_of_files(&mut self, age: Duration) {
         self.guard.restored(age.as_millis() as u64, self.now_ms());
     }
 
     /// Why the replica does not copy its primary.
-    pub fn sync_refusal(&self) -> Option<SyncRefusal> {
+    pub(crate) fn sync_refusal(&self) -> Option<SyncRefusal> {
         self.guard.refusal(self.now_ms())
     }
 
     /// Whether a snapshot is being loaded in a way that makes the data set unusable meanwhile.
-    pub fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         self.sync.as_ref().and_then(Sync::status).is_some_and(|status| !status.is_async)
     }
 
     /// Returns the applied offset and the milliseconds since the primary last sent anything. `None` while the data is
     /// not the current primary's.
-    pub fn progress(&self) -> Option<(u64, u64)> {
+    pub(crate) fn progress(&self) -> Option<(u64, u64)> {
         let link = self.link.as_ref().filter(|_| self.position_state.is_known())?;
         let heard_ms = if link.is_streaming() { link.last_io_ms() } else { link.down_since_ms? };
         Some((self.applier.applied(), self.now_ms().saturating_sub(heard_ms)))
@@ -188,17 +188,17 @@ impl ReplicaSide {
         self.started.elapsed().as_millis() as u64
     }
 
-    pub fn is_streaming(&self) -> bool {
+    pub(crate) fn is_streaming(&self) -> bool {
         self.link.as_ref().is_some_and(Link::is_streaming)
     }
 
     /// Whether the primary's data is still to come, so that a new append-only file would be outdated or empty.
-    pub fn awaits_data(&self) -> bool {
+    pub(crate) fn awaits_data(&self) -> bool {
         self.is_synchronising() || self.has_dropped_data()
     }
 
     /// Returns a new ID for a sync or a restore, by which the shards' messages about it are recognised.
-    pub fn next_load_id(&mut self) -> u64 {
+    pub(crate) fn next_load_id(&mut self) -> u64 {
         self.last_load_id += 1;
         self.last_load_id
     }
@@ -208,13 +208,13 @@ impl ReplicaSide {
     }
 
     /// Whether the connection to the primary has one of these client IDs.
-    pub fn is_among(&self, clients: &[u64]) -> bool {
+    pub(crate) fn is_among(&self, clients: &[u64]) -> bool {
         self.connection.as_ref().is_some_and(|connection| clients.contains(&connection.client_id))
     }
 
     /// Creates the link to a primary, which connects at its first tick. Any previous link must have ended. During a
     /// failover the target is asked to take over.
-    pub fn follow(&mut self, config: &Config, primary: &PrimarySide, target: PrimaryAddress) {
+    pub(crate) fn follow(&mut self, config: &Config, primary: &PrimarySide, target: PrimaryAddress) {
         let now_ms = self.now_ms();
         let mut link = Link::new(target.host.clone(), target.port, settings(config), None, now_ms);
         link.failover = primary.fails_over();
@@ -229,7 +229,7 @@ impl ReplicaSide {
 
     /// Asks for the link to be closed, if there is one. `answer` is sent once everything received is applied, including
     /// a complete snapshot for which the node has already dropped its data.
-    pub fn request_close(&mut self, answer: Answer<Option<bool>>) {
+    pub(crate) fn request_close(&mut self, answer: Answer<Option<bool>>) {
         self.when_closed = Some(answer);
     }
 
@@ -265,12 +265,12 @@ impl ReplicaSide {
     }
 
     /// Marks the position as known, because a primary's data always matches its own history.
-    pub fn mark_position_known(&mut self) {
+    pub(crate) fn mark_position_known(&mut self) {
         self.position_state = PositionState::Known;
     }
 
     /// Applies a changed configuration.
-    pub fn configure(&mut self, config: &Config) {
+    pub(crate) fn configure(&mut self, config: &Config) {
         if let Some(link) = &mut self.link {
             link.settings = settings(config);
         }
@@ -290,7 +290,7 @@ impl ReplicaSide {
     }
 
     /// Runs the replica's periodic work, ten times per second. Returns the tick for the link, if there is a link.
-    pub fn on_timer(&mut self, io: &mut ShardIo, primary: &PrimarySide) -> Option<Event<'static>> {
+    pub(crate) fn on_timer(&mut self, io: &mut ShardIo, primary: &PrimarySide) -> Option<Event<'static>> {
         let now_ms = self.now_ms();
         if now_ms.saturating_sub(self.reported_ms) >= REPORT_INTERVAL_MS {
             self.reported_ms = now_ms;
@@ -406,7 +406,7 @@ impl ReplicaSide {
     }
 
     /// Resets the stream parser and the applier to `offset`.
-    pub fn reset_stream_to(&mut self, config: &Config, offset: u64, database: u16) {
+    pub(crate) fn reset_stream_to(&mut self, config: &Config, offset: u64, database: u16) {
         self.stream = Stream::new(offset, database);
         self.configure_stream(config);
         if self.applier.is_idle() {
@@ -420,7 +420,7 @@ impl ReplicaSide {
         self.stream.feed(&input);
     }
 
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.holds > 0
     }
 
@@ -445,7 +445,7 @@ impl ReplicaSide {
     }
 
     /// Adds the state of the link to the primary to `status`.
-    pub fn describe(&self, status: &mut Status) {
+    pub(crate) fn describe(&self, status: &mut Status) {
         status.counters.input_bytes = self.input_bytes;
         status.counters.unexpected_errors = self.applier.errors;
         status.loading = self.sync.as_ref().and_then(Sync::status);

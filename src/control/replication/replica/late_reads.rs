@@ -7,7 +7,7 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
 /// The requester of a delay.
-pub enum DelayedRequester {
+pub(crate) enum DelayedRequester {
     /// The reads of this shard's clients.
     Reads(ExecutorId),
     /// All clients, which were paused while slots moved between shards.
@@ -16,18 +16,18 @@ pub enum DelayedRequester {
 
 /// The waiting requesters, each with the count of kernel entries at the time of its request.
 #[derive(Default)]
-pub struct LateReads(Vec<(DelayedRequester, u64)>);
+pub(crate) struct LateReads(Vec<(DelayedRequester, u64)>);
 
 impl LateReads {
     /// Queues a requester until the kernel has been polled again.
-    pub fn delay(&mut self, io: &mut ShardIo, who: DelayedRequester) {
+    pub(crate) fn delay(&mut self, io: &mut ShardIo, who: DelayedRequester) {
         self.0.push((who, io.counters.enters));
         io.tick_again();
     }
 
     /// Releases the requesters for which the kernel has been polled since their request. Call it after posting the
     /// tick's messages, so that the release follows the stream data.
-    pub fn release(&mut self, io: &mut ShardIo) {
+    pub(crate) fn release(&mut self, io: &mut ShardIo) {
         if self.0.is_empty() {
             return;
         }

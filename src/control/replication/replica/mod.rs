@@ -18,15 +18,15 @@
 
 pub mod apply;
 mod driver;
-pub mod guard;
-pub mod guard_driver;
-pub mod io;
-pub mod late_reads;
-pub mod link;
+pub(crate) mod guard;
+pub(crate) mod guard_driver;
+pub(crate) mod io;
+pub(crate) mod late_reads;
+pub(crate) mod link;
 pub mod load;
-pub mod payload;
-pub mod position_state;
+pub(crate) mod payload;
+pub(crate) mod position_state;
 mod slot_moves;
 mod spool;
-pub mod stream;
+pub(crate) mod stream;
 mod sync;

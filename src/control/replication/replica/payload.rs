@@ -7,7 +7,7 @@
 //! Knows nothing about the meaning of the bytes.
 
 /// Length of the mark, Redis's `CONFIG_RUN_ID_SIZE`.
-pub const MARK_BYTES: usize = 40;
+pub(crate) const MARK_BYTES: usize = 40;
 
 /// An EOF mark with its Horspool skip table. On arbitrary data, most steps skip the whole length of the mark.
 struct Mark {
@@ -44,7 +44,7 @@ enum End {
 }
 
 /// The payload of one snapshot.
-pub struct Payload {
+pub(crate) struct Payload {
     end: End,
     /// The payload's size, if it was announced.
     pub size: Option<u64>,
@@ -54,7 +54,7 @@ pub struct Payload {
 
 /// What [`Payload::take`] found in the input.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Taken {
+pub(crate) struct Taken {
     /// The number of payload bytes at the start of the input.
     pub payload: usize,
     /// The number of bytes consumed, including the mark.
@@ -63,15 +63,15 @@ pub struct Taken {
 }
 
 impl Payload {
-    pub fn of_length(size: u64) -> Payload {
+    pub(crate) fn of_length(size: u64) -> Payload {
         Payload { end: End::Length(size), size: Some(size), received: 0 }
     }
 
-    pub fn until_mark(mark: [u8; MARK_BYTES]) -> Payload {
+    pub(crate) fn until_mark(mark: [u8; MARK_BYTES]) -> Payload {
         Payload { end: End::Mark(Mark::new(mark)), size: None, received: 0 }
     }
 
-    pub fn take(&mut self, input: &[u8]) -> Taken {
+    pub(crate) fn take(&mut self, input: &[u8]) -> Taken {
         let taken = match &mut self.end {
             End::Length(left) => {
                 let payload = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());

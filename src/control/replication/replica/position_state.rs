@@ -11,7 +11,7 @@ use crate::base::random::random_hex;
 use crate::journal::stream::Stream;
 
 #[derive(Default)]
-pub enum PositionState {
+pub(crate) enum PositionState {
     /// The data matches the end of the node's own stream.
     #[default]
     Known,
@@ -24,17 +24,17 @@ pub enum PositionState {
 }
 
 impl PositionState {
-    pub fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         matches!(self, PositionState::Known)
     }
 
     /// Returns the stream offset to report: `offset`, or 0 if the position is unknown.
-    pub fn reported(&self, offset: u64) -> u64 {
+    pub(crate) fn reported(&self, offset: u64) -> u64 {
         if self.is_known() { offset } else { 0 }
     }
 
     /// Records that the snapshot is installed. Returns its position and the database in which the stream continues.
-    pub fn replaced(&mut self) -> Option<(Position, u16)> {
+    pub(crate) fn replaced(&mut self) -> Option<(Position, u16)> {
         let PositionState::Replacing { position, database } = self else { return None };
         // If the primary reported no position, start a fresh history, from which no partial resync is possible.
         let replaced = (position.take().unwrap_or_else(|| Position { id: random_hex(), offset: 0 }), *database);
@@ -43,12 +43,13 @@ impl PositionState {
     }
 
     /// Whether a snapshot is about to replace the data.
-    pub fn is_being_replaced(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_being_replaced(&self) -> bool {
         matches!(self, PositionState::Replacing { .. })
     }
 
     /// Returns the position from which a link can resume. `stream` is the node's own stream.
-    pub fn resume(&self, stream: &Stream) -> Option<Position> {
+    pub(crate) fn resume(&self, stream: &Stream) -> Option<Position> {
         let history = stream.history();
         let has_position = self.is_known() && stream.backlog().is_some();
         has_position.then(|| Position { id: history.id().to_owned(), offset: history.offset() })

@@ -7,7 +7,7 @@ use crate::slots::SlotMap;
 
 impl ReplicaSide {
     /// Pauses the stream. Returns the work in flight that still prevents the move, if any.
-    pub fn pause_for_slot_move(&mut self) -> Option<Obstacle> {
+    pub(crate) fn pause_for_slot_move(&mut self) -> Option<Obstacle> {
         self.applier.is_paused = true;
         if self.sync.as_ref().is_some_and(|sync| sync.is_on_shards()) {
             return Some(Obstacle::Loading);
@@ -16,7 +16,7 @@ impl ReplicaSide {
     }
 
     /// Installs a new slot map. A snapshot may be arriving, but no shard has received any of it yet.
-    pub fn set_slot_map(&mut self, slots: &SlotMap) {
+    pub(crate) fn set_slot_map(&mut self, slots: &SlotMap) {
         self.applier.set_slots(slots.copy());
         if let Some(sync) = &mut self.sync {
             sync.loader.set_slots(slots.copy());
@@ -24,7 +24,7 @@ impl ReplicaSide {
     }
 
     /// Ends the pause. The caller then applies the stream data that has arrived meanwhile.
-    pub fn resume_after_slot_move(&mut self) {
+    pub(crate) fn resume_after_slot_move(&mut self) {
         self.applier.is_paused = false;
     }
 }

@@ -13,13 +13,13 @@ use std::path::Path;
 /// The number of file names to try.
 const TRIES: u64 = 5;
 
-pub struct Spool {
+pub(super) struct Spool {
     file: File,
 }
 
 impl Spool {
     /// Creates a new file, never reusing an existing one.
-    pub fn create(directory: &Path, unix_s: u64) -> io::Result<Spool> {
+    pub(super) fn create(directory: &Path, unix_s: u64) -> io::Result<Spool> {
         let mut last = io::Error::from(ErrorKind::AlreadyExists);
         for later in 0..TRIES {
             let path = directory.join(format!("temp-{}.{}.rdb", unix_s + later, std::process::id()));
@@ -32,17 +32,17 @@ impl Spool {
         Err(last)
     }
 
-    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)
     }
 
     /// Switches from writing to reading.
-    pub fn rewind(&mut self) -> io::Result<()> {
+    pub(super) fn rewind(&mut self) -> io::Result<()> {
         self.file.seek(SeekFrom::Start(0)).map(drop)
     }
 
     /// Reads the next bytes into `buffer`. Returns their number, or 0 at the end.
-    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.file.read(buffer) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}

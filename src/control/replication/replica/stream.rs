@@ -21,7 +21,7 @@ use crate::resp::{Args, OwnedArgs, Span};
 use crate::shard::limits::MAX_STRING_BYTES;
 
 /// The buffer space for one receive.
-pub const RECEIVE_BYTES: usize = 128 * 1024;
+pub(crate) const RECEIVE_BYTES: usize = 128 * 1024;
 /// A larger buffer is shrunk when it is empty.
 const KEEP_BYTES: usize = 1024 * 1024;
 /// The maximum size of a unit: what spans can address, less room for one more receive. As in Redis,
@@ -30,7 +30,7 @@ const MAX_UNIT_BYTES: usize = 1 << 31;
 
 /// Why the stream cannot be followed any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StreamError {
+pub(crate) enum StreamError {
     Protocol(ProtocolError),
     /// A MULTI block exceeds this size limit.
     TooLargeBlock(usize),
@@ -65,7 +65,7 @@ impl From<ProtocolError> for StreamError {
 
 /// The next unit of the stream.
 #[derive(Clone, Copy)]
-pub enum Unit<'a> {
+pub(crate) enum Unit<'a> {
     /// A unit without effect on the data: PING, SELECT, an empty line, or a discarded block.
     Nothing,
     /// The primary requests an acknowledgement of everything before this unit.
@@ -79,7 +79,7 @@ pub enum Unit<'a> {
 
 /// A transaction, from MULTI to EXEC.
 #[derive(Clone, Copy)]
-pub struct Block<'a> {
+pub(crate) struct Block<'a> {
     buf: &'a [u8],
     commands: &'a [Queued],
     spans: &'a [Span],
@@ -97,7 +97,7 @@ struct Queued {
 
 impl<'a> Block<'a> {
     /// Iterates over the commands between MULTI and EXEC with their databases, skipping SELECT.
-    pub fn commands(self) -> impl Iterator<Item = (Args<'a>, u16)> {
+    pub(crate) fn commands(self) -> impl Iterator<Item = (Args<'a>, u16)> {
         self.commands.iter().map(move |queued| {
             let spans = &self.spans[queued.first_span as usize..(queued.first_span + queued.spans) as usize];
             (Args::new(self.buf, spans, &self.bigs[queued.first_big as usize..]), queued.database)
@@ -195,7 +195,7 @@ enum Lent {
 }
 
 /// The parser state: the unconsumed input and the consumed offset.
-pub struct Stream {
+pub(crate) struct Stream {
     buf: Vec<u8>,
     /// Ascending positions in `buf`: the ends of the drained bytes, the consumed bytes, and the parsed bytes.
     drained: usize,
@@ -236,7 +236,7 @@ pub struct Stream {
 
 impl Stream {
     /// Creates a stream that starts at `offset`, with `database` selected.
-    pub fn new(offset: u64, database: u16) -> Stream {
+    pub(crate) fn new(offset: u64, database: u16) -> Stream {
         Stream {
             buf: Vec::new(),
             drained: 0,
@@ -267,54 +267,54 @@ impl Stream {
     }
 
     /// Makes the parser skip annotations, for input from an append-only file.
-    pub fn skip_annotations(&mut self) {
+    pub(crate) fn skip_annotations(&mut self) {
         self.has_annotations = true;
     }
 
     /// Takes the last replication IDs named by annotations since the previous call, with their start offsets.
-    pub fn take_annotated_ids(&mut self) -> VecDeque<(String, u64)> {
+    pub(crate) fn take_annotated_ids(&mut self) -> VecDeque<(String, u64)> {
         std::mem::take(&mut self.annotated_ids)
     }
 
     /// Whether another server has appended to the file. [`Stream::take_annotated_ids`] then returns only the IDs named
     /// after its commands.
-    pub fn has_foreign_commands(&self) -> bool {
+    pub(crate) fn has_foreign_commands(&self) -> bool {
         self.has_foreign_commands
     }
 
     /// Sets the number of databases that SELECT may name.
-    pub fn set_databases(&mut self, databases: u16) {
+    pub(crate) fn set_databases(&mut self, databases: u16) {
         self.databases = databases;
     }
 
     /// Returns the replication offset after the last consumed unit.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
     /// Returns the replication offset after the last received byte.
-    pub fn received_offset(&self) -> u64 {
+    pub(crate) fn received_offset(&self) -> u64 {
         self.received
     }
 
     /// The database selected at [`Stream::offset`].
-    pub fn database(&self) -> u16 {
+    pub(crate) fn database(&self) -> u16 {
         self.database
     }
 
     /// Selects a database as a SELECT would. Only right after [`Stream::consume`].
-    pub fn select(&mut self, database: u16) {
+    pub(crate) fn select(&mut self, database: u16) {
         (self.database, self.parsed_database) = (database, database);
     }
 
     /// Bytes received and not consumed.
-    pub fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         (self.received - self.offset) as usize
     }
 
     /// Returns the unconsumed bytes including annotations: the distance in the file back to the end of the last
     /// consumed unit.
-    pub fn pending_file_bytes(&self) -> u64 {
+    pub(crate) fn pending_file_bytes(&self) -> u64 {
         (self.pending_bytes() + self.block_annotation_bytes) as u64
     }
 
@@ -322,7 +322,7 @@ impl Stream {
 
     /// Lends out a receive buffer, with the maximum number of bytes to receive. All consumed bytes must be drained
     /// first.
-    pub fn lend(&mut self) -> (Vec<u8>, usize) {
+    pub(crate) fn lend(&mut self) -> (Vec<u8>, usize) {
         if let Some(large) = self.parser.large()
             && !large.is_full()
         {
@@ -337,7 +337,7 @@ impl Stream {
     }
 
     /// Takes back the buffer from [`Stream::lend`].
-    pub fn put_back(&mut self, buffer: Vec<u8>) {
+    pub(crate) fn put_back(&mut self, buffer: Vec<u8>) {
         let Some((lent, held)) = self.lent.take() else { return };
         self.received += (buffer.len() - held) as u64;
         match (lent, self.parser.large()) {
@@ -347,7 +347,7 @@ impl Stream {
     }
 
     /// Adds received bytes by copying them.
-    pub fn feed(&mut self, mut bytes: &[u8]) {
+    pub(crate) fn feed(&mut self, mut bytes: &[u8]) {
         if self.start > 0 && self.drained == self.start {
             self.compact();
         }
@@ -380,7 +380,7 @@ impl Stream {
 
     /// Returns the next unit if it is complete. The same unit is returned until [`Stream::consume`].
     #[inline]
-    pub fn unit(&mut self) -> Result<Option<Unit<'_>>, StreamError> {
+    pub(crate) fn unit(&mut self) -> Result<Option<Unit<'_>>, StreamError> {
         let found = match self.found {
             Some(found) => found,
             None => match self.find_or_fail()? {
@@ -405,7 +405,7 @@ impl Stream {
 
     /// Returns the length of the unit that [`Stream::unit`] has found.
     #[inline]
-    pub fn unit_bytes(&self) -> usize {
+    pub(crate) fn unit_bytes(&self) -> usize {
         let plain = self.parsed - self.start;
         if self.splices.len() == self.consumed_splices {
             return plain;
@@ -415,7 +415,7 @@ impl Stream {
 
     /// Advances past the unit that [`Stream::unit`] has found.
     #[inline]
-    pub fn consume(&mut self) {
+    pub(crate) fn consume(&mut self) {
         debug_assert!(self.found.is_some());
         self.offset += self.unit_bytes() as u64;
         self.start = self.parsed;
@@ -426,7 +426,7 @@ impl Stream {
     }
 
     /// Passes the bytes of all units consumed since the last call to `f`, in order.
-    pub fn drain(&mut self, f: impl FnMut(&[u8])) {
+    pub(crate) fn drain(&mut self, f: impl FnMut(&[u8])) {
         if self.drained < self.start {
             pieces(&self.buf, self.drained..self.start, &self.splices[..self.consumed_splices], f);
             self.drained = self.start;

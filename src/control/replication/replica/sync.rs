@@ -35,7 +35,7 @@ use crate::shard::role::Loading;
 use crate::shard::{Message, ShardIo};
 
 /// The result of one step of a sync. The error is the event with which the link ends the sync.
-pub type SyncStep<T = ()> = Result<T, Event<'static>>;
+pub(super) type SyncStep<T = ()> = Result<T, Event<'static>>;
 
 /// Where the snapshot's bytes go first.
 enum Destination {
@@ -49,7 +49,7 @@ enum Destination {
 }
 
 /// One full resynchronisation.
-pub struct Sync {
+pub(super) struct Sync {
     /// Distinguishes the shards' messages about this sync from those about another.
     id: u64,
     position: Option<Position>,
@@ -88,7 +88,7 @@ enum Stage {
 }
 
 impl Sync {
-    pub fn new(id: u64, position: Option<Position>, loader: Loader) -> Sync {
+    pub(super) fn new(id: u64, position: Option<Position>, loader: Loader) -> Sync {
         Sync {
             id,
             position,
@@ -104,12 +104,12 @@ impl Sync {
         }
     }
 
-    pub fn id(&self) -> u64 {
+    pub(super) fn id(&self) -> u64 {
         self.id
     }
 
     /// Whether more snapshot bytes can be processed.
-    pub fn wants_bytes(&self) -> bool {
+    pub(super) fn wants_bytes(&self) -> bool {
         match self.stage {
             Stage::Announced | Stage::Receiving => true,
             Stage::Loading => self.spool.is_none() && !self.loader.is_full(),
@@ -127,7 +127,7 @@ impl Sync {
         self.ended && self.is_on_shards()
     }
 
-    pub fn status(&self) -> Option<LoadingStatus> {
+    pub(super) fn status(&self) -> Option<LoadingStatus> {
         self.is_on_shards().then(|| LoadingStatus {
             is_async: self.mode == Loading::Async,
             started_ms: self.started_ms,
@@ -154,7 +154,7 @@ impl Sync {
 
 impl ReplicaSide {
     /// Whether a shutdown has postponed the load of a snapshot.
-    pub fn has_postponed_sync(&self) -> bool {
+    pub(crate) fn has_postponed_sync(&self) -> bool {
         self.sync.as_ref().is_some_and(|sync| sync.stage == Stage::Postponed)
     }
 
@@ -181,7 +181,7 @@ impl ReplicaSide {
     }
 
     /// Adds a shard's key count: `more` keys, of which about `due` have expired. Returns whether the sync awaited it.
-    pub fn on_keys_counted(&mut self, id: u64, more: usize, due: usize) -> bool {
+    pub(crate) fn on_keys_counted(&mut self, id: u64, more: usize, due: usize) -> bool {
         if let Some(sync) = self.sync_of(id)
             && let Stage::Deciding { waiting, keys, expired } = &mut sync.stage
         {
@@ -300,7 +300,7 @@ impl ReplicaSide {
     }
 
     /// Handles a shard's result for a parcel of `bytes` bytes.
-    pub fn on_parcel_loaded(
+    pub(crate) fn on_parcel_loaded(
         &mut self,
         io: &mut ShardIo,
         barriers: &mut Barriers,

@@ -5,12 +5,12 @@ use crate::commands::replication::FailoverRequest;
 use crate::observe::replication::Failover;
 
 /// The address of every node. Node `n` listens on port `n + 1`.
-pub const HOST: &str = "127.0.0.1";
+pub(super) const HOST: &str = "127.0.0.1";
 const TIMEOUT_MS: u64 = 3000;
 
 impl Node {
     /// FAILOVER TO the node with that index. As a client would, it ignores a refusal.
-    pub fn hand_over(&mut self, to: usize, world: &mut World) {
+    pub(super) fn hand_over(&mut self, to: usize, world: &mut World) {
         let to = Some((HOST.to_owned(), to as i64 + 1));
         let request = FailoverRequest { to, timeout_ms: Some(TIMEOUT_MS), force: false };
         if self.role == Role::Primary && self.machine.fail_over(request, world.now_ms).is_ok() {
@@ -19,11 +19,11 @@ impl Node {
     }
 
     /// REPLICAOF is refused meanwhile.
-    pub fn is_handing_over(&self) -> bool {
+    pub(super) fn is_handing_over(&self) -> bool {
         self.machine.failover_status() != Failover::None
     }
 
-    pub fn pause_writes(&mut self) {
+    pub(super) fn pause_writes(&mut self) {
         self.is_paused = true;
         let number = self.close_logs();
         self.mail[0].push_back(Mail::WritesPaused { number });
@@ -31,14 +31,14 @@ impl Node {
 
     /// Becomes a replica of the target. Every write so far is acknowledged, so the next primary must have exactly this
     /// data.
-    pub fn follow_successor(&mut self, port: u16, world: &mut World) {
+    pub(super) fn follow_successor(&mut self, port: u16, world: &mut World) {
         world.handed_over.insert(self.id, self.all());
         self.asks_for_takeover = true;
         self.demote(usize::from(port) - 1, &mut world.truth);
     }
 
     /// Reverts to primary after an aborted hand-over.
-    pub fn revert_to_primary(&mut self, world: &mut World) {
+    pub(super) fn revert_to_primary(&mut self, world: &mut World) {
         self.asks_for_takeover = false;
         self.is_paused = false;
         self.expected_data = world.handed_over.get(&self.id).cloned();
@@ -49,7 +49,7 @@ impl Node {
     }
 
     /// Checks, at each promotion, that the node has the data that it must have.
-    pub fn check_hand_over(&mut self, world: &mut World) {
+    pub(super) fn check_hand_over(&mut self, world: &mut World) {
         if let Some(owed) = self.expected_data.take() {
             assert_eq!(self.all(), owed, "node {} lacks acknowledged writes after a hand-over", self.id);
             world.summary.hand_overs += 1;

@@ -23,7 +23,7 @@
 
 mod hand_over;
 mod node;
-pub mod oracle;
+pub(super) mod oracle;
 mod restarts;
 mod upstream;
 mod wire;
@@ -646,7 +646,7 @@ impl Simulation {
 
 /// Statistics of one simulated history.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Summary {
+pub(super) struct Summary {
     steps: u64,
     /// The numbers of partial and full syncs.
     partial: u64,

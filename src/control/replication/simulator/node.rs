@@ -36,7 +36,7 @@ use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 const CREDIT_BYTES: i64 = 500;
 
 /// State shared by all nodes.
-pub struct World {
+pub(super) struct World {
     pub rng: Rng,
     pub now_ms: u64,
     pub truth: Truth,
@@ -59,7 +59,7 @@ pub struct World {
 }
 
 /// A message from a shard to the control executor.
-pub enum Mail {
+pub(super) enum Mail {
     Log(Box<LogBatch>),
     Cut {
         snapshot: u64,
@@ -99,7 +99,7 @@ pub enum Mail {
 }
 
 /// A message from the control executor to a shard.
-pub enum Work {
+pub(super) enum Work {
     Batch(Box<Batch>),
     Parcel { attempt: u64, parcel: Parcel },
 }
@@ -118,7 +118,7 @@ struct Part {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(super) enum Role {
     Primary,
     /// Waiting for its own stream to end before it becomes a replica of `to`.
     Demoting {
@@ -129,7 +129,7 @@ pub enum Role {
     Promoting,
 }
 
-pub struct Node {
+pub(super) struct Node {
     pub id: usize,
     pub is_up: bool,
     pub role: Role,
@@ -173,7 +173,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(id: usize, shards: usize, world: &World) -> Node {
+    pub(super) fn new(id: usize, shards: usize, world: &World) -> Node {
         let settings = world.settings.clone();
         let mut writes = Writes::default();
         writes.restart(0, State::new());
@@ -213,16 +213,16 @@ impl Node {
         }
     }
 
-    pub fn shards(&self) -> usize {
+    pub(super) fn shards(&self) -> usize {
         self.data.len()
     }
 
-    pub fn shard_of(&self, key: &[u8]) -> usize {
+    pub(super) fn shard_of(&self, key: &[u8]) -> usize {
         SlotMap::even(self.shards()).shard_of_key(key)
     }
 
     /// Returns the data of all shards.
-    pub fn all(&self) -> State {
+    pub(super) fn all(&self) -> State {
         self.data.iter().flatten().map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
@@ -239,7 +239,7 @@ impl Node {
     // Shards of a primary
 
     /// Performs a random client write within one tick of one shard.
-    pub fn write(&mut self, world: &mut World, value_bytes: usize, number: u64) {
+    pub(super) fn write(&mut self, world: &mut World, value_bytes: usize, number: u64) {
         let rng = &mut world.rng;
         let mut value = || {
             let mut value = format!("{number}:").into_bytes();
@@ -290,12 +290,12 @@ impl Node {
         }
     }
 
-    pub fn has_open_log(&self, shard: usize) -> bool {
+    pub(super) fn has_open_log(&self, shard: usize) -> bool {
         self.logs[shard].is_waiting()
     }
 
     /// Ends a shard's tick.
-    pub fn close_log(&mut self, shard: usize) {
+    pub(super) fn close_log(&mut self, shard: usize) {
         if let Some(batch) = self.logs[shard].close(&self.sequencer) {
             self.writes.closed(&batch);
             self.mail[shard].push_back(Mail::Log(batch));
@@ -303,7 +303,7 @@ impl Node {
     }
 
     /// Returns the number of the next batch.
-    pub fn close_logs(&mut self) -> u64 {
+    pub(super) fn close_logs(&mut self) -> u64 {
         (0..self.shards()).for_each(|shard| self.close_log(shard));
         self.sequencer.next()
     }
@@ -349,12 +349,12 @@ impl Node {
     }
 
     /// Whether a replica's snapshot waits for its cut. Nothing is taken from the stream meanwhile.
-    pub fn awaits_cut(&self) -> bool {
+    pub(super) fn awaits_cut(&self) -> bool {
         self.wants_cut.is_some()
     }
 
     /// Cuts a replica's snapshot if everything taken from the stream is applied.
-    pub fn try_cut(&mut self, world: &mut World) {
+    pub(super) fn try_cut(&mut self, world: &mut World) {
         if self.applier.is_idle()
             && !self.standing.is_being_replaced()
             && let Some((snapshot, format)) = self.wants_cut.take()
@@ -384,14 +384,14 @@ impl Node {
     }
 
     /// Whether a shard has snapshot data and credit to send it.
-    pub fn can_send_chunk(&self, shard: usize) -> bool {
+    pub(super) fn can_send_chunk(&self, shard: usize) -> bool {
         self.source.as_ref().is_some_and(|source| {
             let part = &source.shards[shard];
             !part.is_over && part.credit > 0
         })
     }
 
-    pub fn send_chunk(&mut self, shard: usize, rng: &mut Rng) {
+    pub(super) fn send_chunk(&mut self, shard: usize, rng: &mut Rng) {
         let Some(source) = &mut self.source else { return };
         let part = &mut source.shards[shard];
         let (mut run, mut records, db) = (Vec::new(), 0, part.left.front().map_or(0, |(key, _)| key.0));
@@ -411,14 +411,14 @@ impl Node {
         part.credit -= data.len() as i64;
         part.is_over = part.left.is_empty();
         let (id, last) = (source.id, part.is_over);
-        let chunk = Chunk { id, shard, db: db.into(), records, open: false, data: data.into(), last };
+        let chunk = Chunk { id, shard, db: db.into(), open: false, data: data.into(), last };
         self.mail[shard].push_back(Mail::Chunk(Box::new(chunk)));
     }
 
     // The control executor
 
     /// Handles a message from a shard.
-    pub fn on_mail(&mut self, mail: Mail, world: &mut World) {
+    pub(super) fn on_mail(&mut self, mail: Mail, world: &mut World) {
         match mail {
             Mail::Log(batch) => self.drive_primary(Event::Log(batch), world),
             Mail::Cut { snapshot, at } => self.cut(snapshot, at, world),
@@ -447,7 +447,7 @@ impl Node {
     }
 
     /// Passes an event to the primary's state machine and carries out the resulting actions.
-    pub fn drive_primary(&mut self, event: Event<'_>, world: &mut World) {
+    pub(super) fn drive_primary(&mut self, event: Event<'_>, world: &mut World) {
         self.machine.handle(event, world.now_ms);
         self.needs_flush = true;
         self.act(world);
@@ -456,7 +456,7 @@ impl Node {
         }
     }
 
-    pub fn flush(&mut self, world: &mut World) {
+    pub(super) fn flush(&mut self, world: &mut World) {
         self.needs_flush = false;
         self.observe(world);
         self.machine.flush(world.now_ms);
@@ -536,7 +536,7 @@ impl Node {
     // Roles
 
     /// Handles REPLICAOF on a primary. Its logs are turned off, and their remaining writes still belong to its history.
-    pub fn demote(&mut self, to: usize, truth: &mut Truth) {
+    pub(super) fn demote(&mut self, to: usize, truth: &mut Truth) {
         let number = self.turn_logs(false, truth);
         self.role = Role::Demoting { to };
         self.mail[0].push_back(Mail::Demoted { number });
@@ -560,13 +560,13 @@ impl Node {
     }
 
     /// REPLICAOF NO ONE.
-    pub fn promote(&mut self, world: &mut World) {
+    pub(super) fn promote(&mut self, world: &mut World) {
         self.next_target = None;
         self.role = Role::Promoting;
         self.try_promote(world);
     }
 
-    pub fn try_promote(&mut self, world: &mut World) {
+    pub(super) fn try_promote(&mut self, world: &mut World) {
         if self.role != Role::Promoting || self.must_finish_load() {
             return;
         }
@@ -587,11 +587,11 @@ impl Node {
 
     // Shards of a replica
 
-    pub fn has_work(&self, shard: usize) -> bool {
+    pub(super) fn has_work(&self, shard: usize) -> bool {
         !self.inbox[shard].is_empty() || !self.held_back[shard].is_empty()
     }
 
-    pub fn work(&mut self, shard: usize, rng: &mut Rng) {
+    pub(super) fn work(&mut self, shard: usize, rng: &mut Rng) {
         // A shard that is sending a snapshot holds back writes when the reader is slow.
         let is_free = self.source.is_none() || rng.below(2) == 0;
         if is_free && let Some((_, batch)) = self.held_back[shard].take_next(|_| true) {
@@ -627,7 +627,7 @@ impl Node {
     }
 
     /// Installs the loaded data on all shards at once, whatever has happened to the link.
-    pub fn replace(&mut self) {
+    pub(super) fn replace(&mut self) {
         if let Some((attempt, data)) = self.replacement.take() {
             self.data = data;
             self.history = None;
@@ -636,7 +636,7 @@ impl Node {
     }
 
     /// Runs the virtual client's pending units.
-    pub fn work_alone(&mut self) {
+    pub(super) fn work_alone(&mut self) {
         let Some(bytes) = self.alone.take() else { return };
         let mut db = 0;
         let mut at = 0;
@@ -654,7 +654,7 @@ impl Node {
     }
 
     /// Checks a replica's data against the history that it claims to follow.
-    pub fn check(&self, truth: &Truth) {
+    pub(super) fn check(&self, truth: &Truth) {
         self.check_report(truth);
         let Some(id) = self.history.as_ref().filter(|_| self.role != Role::Primary && self.is_up) else { return };
         if matches!(self.role, Role::Demoting { .. }) {
@@ -695,7 +695,7 @@ impl Node {
     // Replicas of this node
 
     /// Handles a replica's handshake bytes, as a shard does before it hands the connection over.
-    pub fn on_handshake_bytes(&mut self, id: LinkId, bytes: &[u8], world: &mut World) {
+    pub(super) fn on_handshake_bytes(&mut self, id: LinkId, bytes: &[u8], world: &mut World) {
         let Some(wire) = world.wires.all.get_mut(&id) else { return };
         let Phase::Handshake(held, capabilities) = &mut wire.phase else { return };
         held.extend_from_slice(bytes);

@@ -14,21 +14,21 @@ use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs};
 
 /// A command that clients may use and replicas do not know. It deletes its keys.
-pub const UNKNOWN: &[u8] = b"NEWCOMMAND";
+pub(crate) const UNKNOWN: &[u8] = b"NEWCOMMAND";
 
 /// A database number and a key.
-pub type Key = (u16, Vec<u8>);
-pub type State = BTreeMap<Key, Bytes>;
+pub(crate) type Key = (u16, Vec<u8>);
+pub(crate) type State = BTreeMap<Key, Bytes>;
 
 /// The effect of a command on the data.
-pub enum Effect {
+pub(crate) enum Effect {
     Set(Key, Bytes),
     Delete(Key),
     Flush(u16),
 }
 
 impl Effect {
-    pub fn all(db: u16, args: &Args<'_>) -> Vec<Effect> {
+    pub(crate) fn all(db: u16, args: &Args<'_>) -> Vec<Effect> {
         let key = |i: usize| (db, args.get(i).to_vec());
         let set = |i: usize| Effect::Set(key(i), Bytes::copy_from_slice(args.get(i + 1)));
         match args.get(0) {
@@ -40,7 +40,7 @@ impl Effect {
         }
     }
 
-    pub fn apply(self, state: &mut State) {
+    pub(crate) fn apply(self, state: &mut State) {
         match self {
             Effect::Set(key, value) => drop(state.insert(key, value)),
             Effect::Delete(key) => drop(state.remove(&key)),
@@ -51,7 +51,7 @@ impl Effect {
 
 /// A command as it was written.
 #[derive(Clone)]
-pub struct Written {
+pub(crate) struct Written {
     pub db: u16,
     pub words: OwnedArgs,
 }
@@ -71,7 +71,7 @@ impl std::fmt::Debug for Written {
 }
 
 /// Returns the complete commands at the start of `bytes`, each with its end offset.
-pub fn commands(bytes: &[u8]) -> Vec<(usize, OwnedArgs)> {
+pub(crate) fn commands(bytes: &[u8]) -> Vec<(usize, OwnedArgs)> {
     let (mut at, mut found, mut parser) = (0, Vec::new(), Parser::default());
     while at < bytes.len() {
         match parser.parse(&bytes[at..], &Limits::default()) {
@@ -89,7 +89,7 @@ pub fn commands(bytes: &[u8]) -> Vec<(usize, OwnedArgs)> {
 
 /// The writes of a node's shards, by batch number.
 #[derive(Default)]
-pub struct Writes {
+pub(crate) struct Writes {
     batches: BTreeMap<u64, Vec<Written>>,
     /// For each number, the data after exactly the batches below it.
     states: BTreeMap<u64, Rc<State>>,
@@ -100,7 +100,7 @@ pub struct Writes {
 
 impl Writes {
     /// Records a batch that has just been numbered.
-    pub fn closed(&mut self, batch: &LogBatch) {
+    pub(crate) fn closed(&mut self, batch: &LogBatch) {
         let mut written = Vec::new();
         for (db, bytes) in batch.iter() {
             written.extend(commands(bytes).into_iter().map(|(_, words)| Written { db, words }));
@@ -115,7 +115,7 @@ impl Writes {
     }
 
     /// Records that the batches from `number` on start from `state`.
-    pub fn restart(&mut self, number: u64, state: State) {
+    pub(crate) fn restart(&mut self, number: u64, state: State) {
         self.state = state;
         let state = Rc::new(self.state.clone());
         self.restarts.insert(number, Rc::clone(&state));
@@ -123,7 +123,7 @@ impl Writes {
     }
 
     /// Returns the data after all batches so far.
-    pub fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &State {
         &self.state
     }
 }
@@ -139,13 +139,13 @@ struct Segment {
 }
 
 #[derive(Default)]
-pub struct Truth {
+pub(crate) struct Truth {
     histories: BTreeMap<String, Segment>,
 }
 
 impl Truth {
     /// Returns the data at `offset` of a history. The offset must be a command boundary.
-    pub fn at(&self, id: &str, offset: u64) -> Option<&Rc<State>> {
+    pub(crate) fn at(&self, id: &str, offset: u64) -> Option<&Rc<State>> {
         let segment = self.histories.get(id)?;
         match &segment.parent {
             Some(parent) if offset < segment.start => self.at(parent, offset),
@@ -154,7 +154,7 @@ impl Truth {
     }
 
     /// Returns the data at every offset in `from..=to`.
-    pub fn between(&self, id: &str, from: u64, to: u64) -> Vec<&Rc<State>> {
+    pub(crate) fn between(&self, id: &str, from: u64, to: u64) -> Vec<&Rc<State>> {
         let Some(segment) = self.histories.get(id) else { return Vec::new() };
         let mut states: Vec<_> = segment.states.range(from..=to.max(from)).map(|(_, state)| state).collect();
         if let Some(parent) = segment.parent.as_ref().filter(|_| from < segment.start) {
@@ -164,7 +164,7 @@ impl Truth {
     }
 
     /// Whether a history has `bytes` right after `offset`.
-    pub fn has(&self, id: &str, offset: u64, bytes: &[u8]) -> bool {
+    pub(crate) fn has(&self, id: &str, offset: u64, bytes: &[u8]) -> bool {
         let Some(segment) = self.histories.get(id) else { return false };
         let before = segment.start.saturating_sub(offset).min(bytes.len() as u64) as usize;
         let (inherited, own) = bytes.split_at(before);
@@ -177,7 +177,7 @@ impl Truth {
     }
 
     /// Whether two histories are identical up to `offset`.
-    pub fn agree_up_to(&self, a: &str, b: &str, offset: u64) -> bool {
+    pub(crate) fn agree_up_to(&self, a: &str, b: &str, offset: u64) -> bool {
         self.owner(a, offset) == self.owner(b, offset)
     }
 
@@ -190,7 +190,7 @@ impl Truth {
     }
 
     /// Returns the node that wrote a history.
-    pub fn author(&self, id: &str) -> Option<usize> {
+    pub(crate) fn author(&self, id: &str) -> Option<usize> {
         self.histories.get(id).map(|segment| segment.author)
     }
 
@@ -200,7 +200,7 @@ impl Truth {
 }
 
 /// Follows a primary's stream and records it in the oracle.
-pub struct Recorder {
+pub(crate) struct Recorder {
     id: String,
     /// The offsets up to which the stream has been read and parsed.
     read: u64,
@@ -217,7 +217,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts recording at the stream's current offset.
-    pub fn begin(maker: usize, stream: &Stream, writes: &Writes, truth: &mut Truth) -> Recorder {
+    pub(crate) fn begin(maker: usize, stream: &Stream, writes: &Writes, truth: &mut Truth) -> Recorder {
         let (history, number) = (stream.history(), stream.next_number());
         let (id, at) = (history.id().to_owned(), history.offset());
         let parent = history.second().filter(|(_, valid_to)| *valid_to == at + 1).map(|(id, _)| id.to_owned());
@@ -239,12 +239,12 @@ impl Recorder {
         }
     }
 
-    pub fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         &self.id
     }
 
     /// Corrects the recorded states when the batches from `number` on start from different data.
-    pub fn restarted(&mut self, number: u64, writes: &Writes, truth: &mut Truth) {
+    pub(crate) fn restarted(&mut self, number: u64, writes: &Writes, truth: &mut Truth) {
         if self.number == number {
             let state = &writes.states[&number];
             self.state = (**state).clone();
@@ -255,7 +255,7 @@ impl Recorder {
     }
 
     /// Reads and checks the stream's new bytes.
-    pub fn read(&mut self, stream: &Stream, writes: &Writes, truth: &mut Truth) {
+    pub(crate) fn read(&mut self, stream: &Stream, writes: &Writes, truth: &mut Truth) {
         let backlog = stream.bytes().expect("a stream that is recorded has bytes");
         assert_eq!(backlog.end(), stream.offset(), "offsets count what is in the backlog");
         if self.read == backlog.end() {

@@ -8,7 +8,7 @@ use crate::control::replication::replica::stream::Stream;
 
 /// A replica's saved data and position.
 #[derive(Clone)]
-pub struct Dump {
+pub(super) struct Dump {
     data: Vec<State>,
     position: Position,
     database: u16,
@@ -16,7 +16,7 @@ pub struct Dump {
 
 impl Node {
     /// Saves a replica's data if nothing is in flight and it belongs to a history.
-    pub fn save(&mut self) {
+    pub(super) fn save(&mut self) {
         if self.role == Role::Replica
             && self.applier.is_idle()
             && self.history.is_some()
@@ -27,7 +27,7 @@ impl Node {
     }
 
     /// Starts this new node from a dump, as a replica of `to`.
-    pub fn restore(&mut self, dump: Dump, to: usize, world: &mut World) {
+    pub(super) fn restore(&mut self, dump: Dump, to: usize, world: &mut World) {
         let Dump { data, position: Position { id, offset }, database } = dump.clone();
         self.role = Role::Demoting { to };
         self.drive_primary(PrimaryEvent::Demoted { number: 0 }, world);

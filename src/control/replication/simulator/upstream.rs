@@ -20,7 +20,7 @@ use crate::types::Encodings;
 const MAX_STRING_BYTES: u64 = 1 << 20;
 const DATABASES: u16 = 16;
 
-pub struct Upstream {
+pub(super) struct Upstream {
     pub target: usize,
     pub link: Link,
     pub wire: Option<u64>,
@@ -32,22 +32,22 @@ pub struct Upstream {
 
 impl Upstream {
     /// Whether the link is up and the data is in sync.
-    pub fn is_up(&self) -> bool {
+    pub(super) fn is_up(&self) -> bool {
         self.link.is_streaming()
     }
 
-    pub fn loading_of(&mut self, attempt: u64) -> Option<&mut Loading> {
+    pub(super) fn loading_of(&mut self, attempt: u64) -> Option<&mut Loading> {
         self.loading.as_mut().filter(|loading| loading.attempt == attempt)
     }
 
     /// Whether the loader has reached its in-flight limit.
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.loading.as_ref().is_some_and(|loading| loading.loader.is_full())
     }
 }
 
 /// An incoming snapshot.
-pub struct Loading {
+pub(super) struct Loading {
     attempt: u64,
     loader: Loader,
     position: Position,
@@ -64,7 +64,7 @@ pub struct Loading {
 }
 
 impl Loading {
-    pub fn load_parcel(&mut self, shard: usize, parcel: &Parcel) {
+    pub(super) fn load_parcel(&mut self, shard: usize, parcel: &Parcel) {
         let incoming = &mut self.incoming[shard];
         let mut insert = |db: u16, record: Record<'_>| {
             let value = match record.decode(MAX_STRING_BYTES, &Encodings::default()).expect("a sound value") {
@@ -91,7 +91,7 @@ impl Loading {
 
 impl Node {
     /// REPLICAOF, as a replica.
-    pub fn follow(&mut self, target: usize, world: &mut World) {
+    pub(super) fn follow(&mut self, target: usize, world: &mut World) {
         if self.must_finish_load() {
             self.next_target = Some(target);
             return;
@@ -113,30 +113,30 @@ impl Node {
     }
 
     /// Records that a command has named the primary.
-    pub fn obey(&mut self, world: &World) {
+    pub(super) fn obey(&mut self, world: &World) {
         self.is_ordered = true;
         if self.guard.order() {
             self.retry_link(world);
         }
     }
 
-    pub fn retry_link(&mut self, world: &World) {
+    pub(super) fn retry_link(&mut self, world: &World) {
         if let Some(upstream) = &mut self.upstream {
             upstream.link.retry_now(world.now_ms);
         }
     }
 
-    pub fn is_loading(&self) -> bool {
+    pub(super) fn is_loading(&self) -> bool {
         self.upstream.as_ref().is_some_and(|upstream| upstream.loading.is_some())
     }
 
-    pub fn note_in_sync(&mut self, world: &World) {
+    pub(super) fn note_in_sync(&mut self, world: &World) {
         self.is_ordered = false;
         self.guard.in_sync(world.now_ms);
     }
 
     /// Fails the current load, as if the snapshot were damaged.
-    pub fn fail_load(&mut self, world: &mut World) {
+    pub(super) fn fail_load(&mut self, world: &mut World) {
         let upstream = self.upstream.as_mut();
         if upstream.and_then(|upstream| upstream.loading.take_if(|loading| !loading.installs)).is_some() {
             self.drive_link(Event::Failed, world);
@@ -152,22 +152,22 @@ impl Node {
         self.try_promote(world);
     }
 
-    pub fn target(&self) -> Option<usize> {
+    pub(super) fn target(&self) -> Option<usize> {
         self.next_target.or(self.upstream.as_ref().map(|upstream| upstream.target))
     }
 
     /// Whether a snapshot has arrived whole and the node has given up its own data for it.
-    pub fn must_finish_load(&self) -> bool {
+    pub(super) fn must_finish_load(&self) -> bool {
         let loading = self.upstream.as_ref().and_then(|upstream| upstream.loading.as_ref());
         loading.is_some_and(|loading| loading.has_ended) && !self.standing.is_known()
     }
 
-    pub fn resume(&self) -> Option<Position> {
+    pub(super) fn resume(&self) -> Option<Position> {
         self.standing.resume(self.machine.stream())
     }
 
     /// Closes the connection to the primary and discards unconsumed input.
-    pub fn leave_upstream(&mut self, world: &mut World) {
+    pub(super) fn leave_upstream(&mut self, world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         if let Some(wire) = upstream.wire.take() {
             world.wires.close_by_replica(wire);
@@ -188,7 +188,7 @@ impl Node {
     }
 
     /// Passes an event to the link and carries out the resulting actions.
-    pub fn drive_link(&mut self, event: Event<'_>, world: &mut World) {
+    pub(super) fn drive_link(&mut self, event: Event<'_>, world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         let mut actions = Vec::new();
         upstream.link.handle(event, world.now_ms, &mut actions);
@@ -198,7 +198,7 @@ impl Node {
     }
 
     /// Handles bytes from the primary.
-    pub fn on_upstream_bytes(&mut self, bytes: &[u8], world: &mut World) {
+    pub(super) fn on_upstream_bytes(&mut self, bytes: &[u8], world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
         if upstream.is_up() {
             upstream.link.record_activity(world.now_ms);
@@ -324,7 +324,7 @@ impl Node {
         }
     }
 
-    pub fn on_parcel_loaded(&mut self, attempt: u64, bytes: usize, world: &mut World) {
+    pub(super) fn on_parcel_loaded(&mut self, attempt: u64, bytes: usize, world: &mut World) {
         if let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading_of(attempt)) {
             loading.loader.on_parcel_loaded(bytes);
             self.try_install(world);
@@ -388,7 +388,7 @@ impl Node {
     }
 
     /// Schedules the swap to the new data, once it is fully loaded and no command is in flight.
-    pub fn try_install(&mut self, world: &mut World) {
+    pub(super) fn try_install(&mut self, world: &mut World) {
         if !self.applier.is_idle() || self.standing.is_being_replaced() {
             return;
         }
@@ -407,7 +407,7 @@ impl Node {
     }
 
     /// Resumes replication after the new data has been installed.
-    pub fn replaced(&mut self, attempt: u64, world: &mut World) {
+    pub(super) fn replaced(&mut self, attempt: u64, world: &mut World) {
         let (Position { id, offset }, database) = self.standing.replaced().expect("it was asked for");
         if self.last_ack.as_ref().is_some_and(|(last, before)| *last == id && offset < *before) {
             // Only a snapshot from another, lagging replica can have a lower offset.
@@ -450,7 +450,7 @@ impl Node {
     }
 
     /// Resumes everything that waited for more of the stream to be applied.
-    pub fn applied_more(&mut self, world: &mut World) {
+    pub(super) fn applied_more(&mut self, world: &mut World) {
         self.try_cut(world);
         self.take_units(world);
         if self.applier.take_acknowledgement() {
@@ -495,14 +495,14 @@ impl Node {
     }
 
     /// Handles a connection that the peer or the network has closed.
-    pub fn upstream_ended(&mut self, id: u64, world: &mut World) {
+    pub(super) fn upstream_ended(&mut self, id: u64, world: &mut World) {
         if self.upstream.as_ref().is_some_and(|upstream| upstream.wire == Some(id)) {
             self.drive_link(Event::Ended(Some("it was cut")), world);
         }
     }
 
     /// Completes or refuses a connection attempt.
-    pub fn connected(&mut self, id: u64, world: &mut World) {
+    pub(super) fn connected(&mut self, id: u64, world: &mut World) {
         let Some(wire) = world.wires.all.get_mut(&id) else { return };
         if matches!(wire.phase, Phase::Refused) {
             return self.drive_link(Event::ConnectFailed("refused"), world);

@@ -6,20 +6,20 @@ use crate::commands::replication::ReplicaCapabilities;
 
 /// The bytes in flight in one direction.
 #[derive(Default)]
-pub struct Pipe {
+pub(super) struct Pipe {
     pub bytes: VecDeque<u8>,
     /// The connection ends after these bytes.
     pub over: bool,
 }
 
 impl Pipe {
-    pub fn push(&mut self, bytes: &[u8]) {
+    pub(super) fn push(&mut self, bytes: &[u8]) {
         if !self.over {
             self.bytes.extend(bytes);
         }
     }
 
-    pub fn has_something(&self) -> bool {
+    pub(super) fn has_something(&self) -> bool {
         !self.bytes.is_empty() || self.over
     }
 
@@ -29,7 +29,7 @@ impl Pipe {
     }
 }
 
-pub enum Phase {
+pub(super) enum Phase {
     Connecting,
     /// The target node is down.
     Refused,
@@ -39,7 +39,7 @@ pub enum Phase {
     Joined,
 }
 
-pub struct Wire {
+pub(super) struct Wire {
     pub replica: usize,
     pub primary: usize,
     pub phase: Phase,
@@ -54,13 +54,13 @@ pub struct Wire {
 
 /// All connections, by their link ID.
 #[derive(Default)]
-pub struct Wires {
+pub(super) struct Wires {
     next: u64,
     pub all: BTreeMap<u64, Wire>,
 }
 
 impl Wires {
-    pub fn connect(&mut self, replica: usize, primary: usize, is_up: bool) -> u64 {
+    pub(super) fn connect(&mut self, replica: usize, primary: usize, is_up: bool) -> u64 {
         let id = self.next;
         self.next += 1;
         let wire = Wire {
@@ -78,7 +78,7 @@ impl Wires {
         id
     }
 
-    pub fn close_by_replica(&mut self, id: u64) {
+    pub(super) fn close_by_replica(&mut self, id: u64) {
         if let Some(wire) = self.all.get_mut(&id) {
             wire.replica_is_open = false;
             wire.to_replica.break_off();
@@ -87,7 +87,7 @@ impl Wires {
         self.forget(id);
     }
 
-    pub fn close_by_primary(&mut self, id: u64) {
+    pub(super) fn close_by_primary(&mut self, id: u64) {
         if let Some(wire) = self.all.get_mut(&id) {
             wire.primary_is_open = false;
             wire.unsent.clear();
@@ -98,7 +98,7 @@ impl Wires {
     }
 
     /// Breaks a connection and drops all bytes in flight.
-    pub fn cut(&mut self, id: u64) {
+    pub(super) fn cut(&mut self, id: u64) {
         if let Some(wire) = self.all.get_mut(&id) {
             wire.unsent.clear();
             wire.to_primary.break_off();
@@ -110,7 +110,7 @@ impl Wires {
     }
 
     /// Cuts all connections of a dead node and closes its ends.
-    pub fn died(&mut self, node: usize) {
+    pub(super) fn died(&mut self, node: usize) {
         let ends = |wire: &Wire| (wire.replica == node, wire.primary == node);
         let ids: Vec<_> = self.all.iter().filter(|(_, wire)| ends(wire) != (false, false)).map(|(id, _)| *id).collect();
         for id in ids {

@@ -64,7 +64,7 @@ impl Token {
     }
 }
 
-pub fn decode(stack: &mut Stack) -> c_int {
+pub(super) fn decode(stack: &mut Stack) -> c_int {
     expect_one_argument(stack);
     let settings = stack.settings().get();
     let text = stack.terminated_string_argument(1);

@@ -36,7 +36,7 @@ struct Container {
     written: i32,
 }
 
-pub fn encode(stack: &mut Stack) -> c_int {
+pub(super) fn encode(stack: &mut Stack) -> c_int {
     expect_one_argument(stack);
     let settings = &stack.settings().get();
     let output = &mut Bytes::new(stack);

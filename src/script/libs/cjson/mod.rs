@@ -51,7 +51,7 @@ const ARRAY_FLAG: &CStr = c"__is_cjson_array";
 ///
 /// # Safety
 /// Must be called by Lua, or by a C function that a Lua error may unwind.
-pub unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn open(state: *mut lua_State) -> c_int {
     // SAFETY: guaranteed by the caller.
     unsafe { Stack::enter(state, library) }
 }

@@ -18,7 +18,7 @@ const POWERS_OF_TEN: [u64; 18] = {
 const MAX_EXACT_DIGITS: usize = 15;
 
 /// Writes `number` with at most `precision` (1 to 14) significant digits.
-pub fn write<'call>(stack: &Stack<'call>, output: &mut Bytes<'call>, number: f64, precision: i32) {
+pub(super) fn write<'call>(stack: &Stack<'call>, output: &mut Bytes<'call>, number: f64, precision: i32) {
     let Some((digits, decimals)) = round(number.abs(), precision as usize) else {
         return output.extend(stack, sys::format_general(&mut [0; 32], number, precision));
     };
@@ -58,7 +58,7 @@ fn round(magnitude: f64, precision: usize) -> Option<(u64, usize)> {
 
 /// Parses the number at the start of the zero-terminated `text`. Returns it with its length, which is zero if there is
 /// no number.
-pub fn parse(text: &[u8]) -> (f64, usize) {
+pub(super) fn parse(text: &[u8]) -> (f64, usize) {
     parse_plain(text).unwrap_or_else(|| sys::strtod(text))
 }
 

@@ -29,11 +29,11 @@ const PREFETCH_RECORDS: usize = 16;
 const KEEP_BYTES: usize = 1 << 20;
 
 /// The shard that compiles and installs a snapshot's functions.
-pub const LIBRARIES_SHARD: usize = 0;
+pub(crate) const LIBRARIES_SHARD: usize = 0;
 
 /// The part of a snapshot that goes to one shard.
 #[derive(Debug)]
-pub enum Parcel {
+pub(crate) enum Parcel {
     /// Records of that shard's keys.
     Records { database: u16, bytes: Vec<u8>, offset: u64 },
     /// A frame whose keys all belong to that shard.
@@ -43,22 +43,18 @@ pub enum Parcel {
 }
 
 impl Parcel {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Parcel::Records { bytes, .. } => bytes.len(),
             Parcel::Frame(frame) => frame.len(),
             Parcel::Libraries(codes) => codes.iter().map(|code| size_of_val(code) + code.len()).sum(),
         }
     }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
 }
 
 /// Why records cannot be loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LoadError {
+pub(crate) enum LoadError {
     Damaged(rdb::Error),
     /// A function library failed to load.
     Library(Error),
@@ -99,7 +95,7 @@ impl From<rdb::Error> for LoadError {
 }
 
 /// A data set that is being loaded.
-pub struct Load {
+pub(crate) struct Load {
     /// Identifies this load.
     id: u64,
     incoming: Incoming,
@@ -124,7 +120,7 @@ impl Data {
     }
 
     /// Loads a parcel and reports the result to the control executor.
-    pub fn on_parcel(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64, parcel: &Parcel) {
+    pub(crate) fn on_parcel(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64, parcel: &Parcel) {
         let loaded = self.load_parcel(env, scripts, id, parcel).map_err(|error| error.to_string());
         let delay =
             loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(env.config.key_load_delay, *keys, env.shards()));
@@ -201,7 +197,7 @@ fn install_libraries(env: &Env, libraries: Libraries) {
 impl Shard {
     /// Starts loading a data set, dropping any load in progress. With `flush`, the live data is deleted now. The caller
     /// holds all locks and calls this on every shard.
-    pub fn begin_loading(&mut self, io: &mut ShardIo, id: u64, loading: Loading, flush: bool) {
+    pub(crate) fn begin_loading(&mut self, io: &mut ShardIo, id: u64, loading: Loading, flush: bool) {
         self.data.begin_load(&self.env, id);
         if flush {
             let garbage = self.data.keyspace.flush_all();
@@ -213,7 +209,7 @@ impl Shard {
     }
 
     /// Replaces the live data set with the loaded one. The caller holds all locks and calls this on every shard.
-    pub fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
+    pub(crate) fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
         if !self.data.adopt_load(&self.env, id) {
             return;
         }
@@ -226,7 +222,7 @@ impl Shard {
     }
 
     /// Drops a partly loaded data set. The live data stays.
-    pub fn abort_loading(&mut self, id: u64) {
+    pub(crate) fn abort_loading(&mut self, id: u64) {
         if self.data.load.as_ref().is_some_and(|load| load.id == id) {
             self.data.drop_load(&self.env);
             self.set_loading(Loading::No);

@@ -41,22 +41,22 @@ pub(in crate::shard) enum Gathered {
 }
 
 impl Batches {
-    pub fn set_shards(&mut self, shards: usize) {
+    pub(crate) fn set_shards(&mut self, shards: usize) {
         self.outgoing.resize_with(shards, Default::default);
     }
 
     /// Returns whether no command waits here to be sent or run, except those of clients that are not reading.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.outgoing.iter().flatten().all(Option::is_none) && self.held_back.is_empty()
     }
 
     /// Returns an empty batch.
-    pub fn take(&mut self) -> Box<Batch> {
+    pub(crate) fn take(&mut self) -> Box<Batch> {
         self.spare.pop().unwrap_or_default()
     }
 
     /// Keeps a batch for reuse.
-    pub fn recycle(&mut self, batch: Box<Batch>) {
+    pub(crate) fn recycle(&mut self, batch: Box<Batch>) {
         if self.spare.len() < SPARE_BUFFERS
             && let Some(batch) = batch.recycle()
         {
@@ -65,7 +65,7 @@ impl Batches {
     }
 
     /// Creates a batch of one command.
-    pub fn batch_of(&mut self, client: &Client, call: &Call, sequence: u32, args: &Args<'_>) -> Box<Batch> {
+    pub(crate) fn batch_of(&mut self, client: &Client, call: &Call, sequence: u32, args: &Args<'_>) -> Box<Batch> {
         let origin = origin_of(client, call, sequence);
         let mut batch = self.take();
         batch.push(origin, call.id, args, None);
@@ -74,7 +74,7 @@ impl Batches {
 
     /// Adds a command to the outgoing batch for `shard`, and reserves the place of its reply.
     #[inline]
-    pub fn gather(
+    pub(crate) fn gather(
         &mut self,
         shard: usize,
         client: &mut Client,
@@ -93,7 +93,7 @@ impl Batches {
 
     /// Sends the commands that have been gathered for one shard.
     #[inline]
-    pub fn post(&mut self, counters: &mut Counters, io: &mut ShardIo, shard: usize) {
+    pub(crate) fn post(&mut self, counters: &mut Counters, io: &mut ShardIo, shard: usize) {
         for batch in self.outgoing[shard].iter_mut().filter_map(Option::take) {
             counters.batches_sent += 1;
             io.post(shard, Message::Requests(batch));
@@ -101,27 +101,27 @@ impl Batches {
     }
 
     /// Sends the commands that have been gathered for all shards.
-    pub fn post_all(&mut self, counters: &mut Counters, io: &mut ShardIo) {
+    pub(crate) fn post_all(&mut self, counters: &mut Counters, io: &mut ShardIo) {
         for shard in 0..self.outgoing.len() {
             self.post(counters, io, shard);
         }
     }
 
     /// Frees half of the spare batches.
-    pub fn shed(&mut self) {
+    pub(crate) fn shed(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
     }
 
-    pub fn has_held_back(&self) -> bool {
+    pub(crate) fn has_held_back(&self) -> bool {
         !self.held_back.is_empty()
     }
 
-    pub fn held_back_len(&self) -> usize {
+    pub(crate) fn held_back_len(&self) -> usize {
         self.held_back.len()
     }
 
     /// Returns whether any held-back batch could run.
-    pub fn may_answer_held_back(&self, io: &ShardIo) -> bool {
+    pub(crate) fn may_answer_held_back(&self, io: &ShardIo) -> bool {
         self.held_back.queues().any(|queue| has_room_for_answers(io, queue))
     }
 
@@ -144,16 +144,16 @@ impl Batches {
     }
 
     /// Returns the batches that wait for their clients to read.
-    pub fn kept(&self) -> impl Iterator<Item = &Batch> {
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &Batch> {
         self.unread.batches()
     }
 
     /// Starts holding back the commands of a client that is not reading its replies.
-    pub fn hold_commands_of(&mut self, client: Author) {
+    pub(crate) fn hold_commands_of(&mut self, client: Author) {
         self.unread.begin(client);
     }
 
-    pub fn release_commands_of(&mut self, client: Author) {
+    pub(crate) fn release_commands_of(&mut self, client: Author) {
         if let Some(batch) = self.unread.end(client) {
             self.held_back.put_back(client.0, batch);
         }

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::rc::Rc;
 
 use questions::question;
-pub use questions::{Answer, Questions, ask, ask_control, ask_task, on_all};
+pub(crate) use questions::{Answer, Questions, ask, ask_control, ask_task, on_all};
 
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
@@ -34,16 +34,14 @@ use crate::slots::SlotMap;
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::{Claims, Mode};
 
-pub const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
+pub(crate) const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 
 /// A command running in a task, with the executor that received it.
-pub struct TaskCall {
+pub(crate) struct TaskCall {
     pub core: Rc<Core<Shard>>,
     pub args: OwnedArgs,
     pub database: usize,
     pub proto: Proto,
-    /// Whether it counts as an access to its keys.
-    pub touches: bool,
     /// Whether it comes from the primary's stream or the node's files.
     pub applied: bool,
     pub routing: Routing,
@@ -77,7 +75,6 @@ impl TaskCall {
             args: args.to_owned(),
             database: origin.database.into(),
             proto: origin.proto,
-            touches: origin.touches,
             applied: origin.from_primary,
             routing: origin.routing,
             client_id: 0,
@@ -93,14 +90,14 @@ impl TaskCall {
 
     /// Evicts for the command, or refuses it, according to `maxmemory`. Skipped in a block, which is checked as a
     /// whole.
-    pub fn make_room(&self, id: CommandId) -> Outcome {
+    pub(crate) fn make_room(&self, id: CommandId) -> Outcome {
         self.here(
             |shard, _| if shard.gates.memory_limit && !self.locked { shard.evictor().make_room(id) } else { Ok(()) },
         )
     }
 
     /// Records statistics for a command whose task has finished. Returns its duration in nanoseconds.
-    pub fn record(
+    pub(crate) fn record(
         &self,
         slot_moves: &mut SlotMoves,
         metrics: &mut Metrics,
@@ -120,22 +117,22 @@ impl TaskCall {
         nanoseconds
     }
 
-    pub fn args(&self) -> Args<'_> {
+    pub(crate) fn args(&self) -> Args<'_> {
         self.args.args()
     }
 
     /// Runs `f` on this shard.
-    pub fn here<R>(&self, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
+    pub(crate) fn here<R>(&self, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
         self.core.with(f)
     }
 
     /// Returns the number of shards.
-    pub fn shards(&self) -> usize {
+    pub(crate) fn shards(&self) -> usize {
         self.here(|shard, _| shard.env.shards())
     }
 
     /// Returns the slot map, which stays valid until the call ends.
-    pub fn slots(&self) -> SlotMap {
+    pub(crate) fn slots(&self) -> SlotMap {
         self.here(|shard, _| {
             if !self.is_routed.replace(true) {
                 shard.slot_moves.begin_routed_call();
@@ -145,7 +142,7 @@ impl TaskCall {
     }
 
     /// Runs `f` on one shard.
-    pub async fn on<R: Send + 'static>(
+    pub(crate) async fn on<R: Send + 'static>(
         &self,
         shard: usize,
         f: impl FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static,
@@ -156,7 +153,7 @@ impl TaskCall {
     }
 
     /// Runs `f` on every shard concurrently. Returns the answers in shard order.
-    pub async fn on_all<R: Send + 'static>(
+    pub(crate) async fn on_all<R: Send + 'static>(
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
@@ -166,7 +163,7 @@ impl TaskCall {
     }
 
     /// Runs `f` on every shard with connection moves suspended, so that `f` sees each client exactly once.
-    pub async fn on_all_clients<R: Send + 'static>(
+    pub(crate) async fn on_all_clients<R: Send + 'static>(
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
@@ -175,7 +172,7 @@ impl TaskCall {
     }
 
     /// Runs `f` on one shard under the given locks, if the node's state still allows the command.
-    pub async fn on_locked<R: Send + 'static>(
+    pub(crate) async fn on_locked<R: Send + 'static>(
         &self,
         shard: usize,
         claims: Claims,
@@ -199,13 +196,13 @@ impl TaskCall {
 
     /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to
     /// [`TaskCall::unlock`].
-    pub async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
+    pub(crate) async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
         self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
     }
 
     /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to
     /// [`TaskCall::unlock`].
-    pub async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
+    pub(crate) async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
         if keys.len() == 0 {
             return Ok(None);
         }
@@ -235,20 +232,20 @@ impl TaskCall {
     }
 
     /// Releases the locks taken by [`TaskCall::lock_all`] or [`TaskCall::lock_keys`].
-    pub fn unlock(&self, lock: Option<usize>) {
+    pub(crate) fn unlock(&self, lock: Option<usize>) {
         if let Some(transaction) = lock {
             self.here(|shard, io| shard.end_transaction(io, transaction));
         }
     }
 
     /// Returns the maximum reply size, from `client-output-buffer-limit`.
-    pub fn max_reply_bytes(&self) -> usize {
+    pub(crate) fn max_reply_bytes(&self) -> usize {
         self.here(|shard, _| shard.dispatch.max_reply_bytes)
     }
 
     /// Fails a command whose reply would exceed the output limit, and closes its client as if the reply had been
     /// written.
-    pub fn reply_too_large(&self) -> Error {
+    pub(crate) fn reply_too_large(&self) -> Error {
         self.here(|shard, _| {
             shard.with_connection(self.socket, |_, connection| {
                 let client = &mut connection.client;
@@ -259,7 +256,7 @@ impl TaskCall {
     }
 
     /// Returns the reply `OK`.
-    pub fn ok(&self) -> Result<Out, Error> {
+    pub(crate) fn ok(&self) -> Result<Out, Error> {
         build_reply(self.proto, |out| {
             out.ok();
             Ok(())
@@ -267,7 +264,7 @@ impl TaskCall {
     }
 
     /// Returns an integer reply.
-    pub fn int(&self, n: i64) -> Result<Out, Error> {
+    pub(crate) fn int(&self, n: i64) -> Result<Out, Error> {
         build_reply(self.proto, |out| {
             out.int(n);
             Ok(())
@@ -321,7 +318,6 @@ impl Shard {
             args: args.to_owned(),
             database: client.session.database,
             proto: client.session.proto,
-            touches: client.touches(&self.env.commands, id),
             applied: client.session.modes.from_primary,
             routing: client.routing,
             client_id: client.id,
@@ -384,7 +380,7 @@ impl Shard {
 }
 
 /// Writes a reply into a buffer of its own.
-pub fn build_reply(proto: Proto, write: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Result<Out, Error> {
+pub(crate) fn build_reply(proto: Proto, write: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Result<Out, Error> {
     let mut out = Out::default();
     write(&mut Writer::new(&mut out, proto))?;
     Ok(out)

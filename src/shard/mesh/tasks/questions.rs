@@ -17,14 +17,14 @@ use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
 
 /// The tasks of one shard that wait for a [`Message::Answer`].
 #[derive(Default)]
-pub struct Questions {
+pub(crate) struct Questions {
     /// Indexed by the answer's token.
     waiting: Slab<Sender<Box<dyn Any + Send>>>,
 }
 
 impl Questions {
     /// Passes an answer to the task that asked.
-    pub fn deliver(&mut self, token: usize, value: Box<dyn Any + Send>) {
+    pub(crate) fn deliver(&mut self, token: usize, value: Box<dyn Any + Send>) {
         if let Some(question) = self.waiting.try_remove(token) {
             question.send(value);
         }
@@ -32,7 +32,7 @@ impl Questions {
 }
 
 /// Runs `f` on one shard and returns its result. Yields `None` only if the process exits first.
-pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static>(
+pub(crate) fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static>(
     core: &Rc<Core<Shard>>,
     to: usize,
     f: F,
@@ -44,7 +44,7 @@ pub fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 
 }
 
 /// Runs `f` on every shard concurrently. Returns the answers in shard order.
-pub async fn on_all<R: Send + 'static>(
+pub(crate) async fn on_all<R: Send + 'static>(
     core: &Rc<Core<Shard>>,
     f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
 ) -> Vec<R> {
@@ -58,7 +58,11 @@ pub async fn on_all<R: Send + 'static>(
 }
 
 /// Runs a task on one shard and returns its result. Yields `None` only if the process exits first.
-pub fn ask_task<R, W, F>(core: &Rc<Core<Shard>>, to: usize, work: F) -> impl Future<Output = Option<R>> + use<R, W, F>
+pub(crate) fn ask_task<R, W, F>(
+    core: &Rc<Core<Shard>>,
+    to: usize,
+    work: F,
+) -> impl Future<Output = Option<R>> + use<R, W, F>
 where
     R: Send + 'static,
     W: Future<Output = R> + 'static,
@@ -74,7 +78,7 @@ where
 }
 
 /// Queries the control executor, which may answer immediately or later. Yields `None` if the process exits first.
-pub fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> ControlRequest>(
+pub(crate) fn ask_control<R: Send + 'static, F: FnOnce(Answer<R>) -> ControlRequest>(
     core: &Rc<Core<Shard>>,
     question: F,
 ) -> impl Future<Output = Option<R>> + use<R, F> {
@@ -108,14 +112,14 @@ where
 }
 
 /// The handle for answering a question from a shard.
-pub struct Answer<R> {
+pub(crate) struct Answer<R> {
     shard: usize,
     token: usize,
     of: PhantomData<fn(R)>,
 }
 
 impl<R: Send + 'static> Answer<R> {
-    pub fn send(self, io: &mut ShardIo, value: R) {
+    pub(crate) fn send(self, io: &mut ShardIo, value: R) {
         io.post(self.shard, Message::Answer { token: self.token, value: Box::new(value) });
     }
 

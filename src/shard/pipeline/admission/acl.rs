@@ -1,5 +1,5 @@
-//! Access control (ACL) on one shard: its copy of the users, permission checks, and the effect of user changes on
-//! clients.
+//! Access control (ACL) on one shard: its copy of the users, the login and permission checks (NOAUTH, NOPERM), and the
+//! effect of user changes on clients.
 //!
 //! A command is checked on its client's shard when it arrives, and again when EXEC runs it or a key unblocks it. A
 //! script's commands are checked where the script runs, against the user as it was when the script arrived there. The
@@ -29,7 +29,7 @@ const ONLY_FOR_SUBSCRIBERS: &[u8] =
     b"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
 const NOT_SELECTED: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
 
-pub struct Access {
+pub(crate) struct Access {
     pub users: Users,
     /// Denials on this shard since the last ACL LOG.
     pub recent: Log,
@@ -38,18 +38,18 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn new(config: &Config) -> Access {
+    pub(crate) fn new(config: &Config) -> Access {
         Access { users: Users::new(&config.requirepass), recent: Log::default(), log: Log::default() }
     }
 
     /// Returns the user for a script from another shard. A user that is unknown here, because an ACL change is in
     /// progress, has no permissions.
-    pub fn user_of_script(&self, name: &str) -> Rc<User> {
+    pub(crate) fn user_of_script(&self, name: &str) -> Rc<User> {
         self.users.get(name.as_bytes()).cloned().unwrap_or_else(|| Rc::new(User::without_permissions(name)))
     }
 
     /// A new `requirepass` replaces the passwords of the default user.
-    pub fn configure(&mut self, clients: &mut ClientTable, old: &Config, new: &Config) {
+    pub(crate) fn configure(&mut self, clients: &mut ClientTable, old: &Config, new: &Config) {
         if new.requirepass != old.requirepass {
             let default = self.users.default_user().with_password(&new.requirepass);
             self.users.apply(&Change { set: vec![default], ..Change::default() });
@@ -69,7 +69,7 @@ impl Access {
     }
 
     /// Logs the denials of a script. `client` is its client's line in the format of CLIENT LIST.
-    pub fn log_script_denials(&mut self, config: &Config, denials: Vec<Denial>, client: &str) {
+    pub(crate) fn log_script_denials(&mut self, config: &Config, denials: Vec<Denial>, client: &str) {
         denials.into_iter().for_each(|denial| self.log_denial(config, denial, Context::Script, client.to_owned()));
     }
 
@@ -79,7 +79,7 @@ impl Access {
 }
 
 /// Returns whether all commands of a MULTI block are still allowed.
-pub fn allows_block(env: &Env, user: &User, batch: &Batch) -> bool {
+pub(crate) fn allows_block(env: &Env, user: &User, batch: &Batch) -> bool {
     batch.requests.iter().all(|queued| {
         let request = env.acl_request(queued.command, &batch.args(queued), queued.origin.database.into());
         user.check(&request).is_ok() && user.check_sort(&request).is_ok()
@@ -87,7 +87,7 @@ pub fn allows_block(env: &Env, user: &User, batch: &Batch) -> bool {
 }
 
 /// Describes a client for the ACL log, in the format of CLIENT LIST.
-pub fn client_line(env: &Env, registry: &Registry, io: Option<&mut ShardIo>, client: &Client) -> String {
+pub(crate) fn client_line(env: &Env, registry: &Registry, io: Option<&mut ShardIo>, client: &Client) -> String {
     let mut info = describe(env, registry, client, io.and_then(|io| io.fd(client.socket)).unwrap_or(-1), 0);
     for name in [&mut info.name, &mut info.lib_name, &mut info.lib_ver] {
         *name = name.chars().take(LOGGED_NAME_BYTES).collect();
@@ -99,7 +99,7 @@ pub fn client_line(env: &Env, registry: &Registry, io: Option<&mut ShardIo>, cli
 }
 
 /// Checks a client's permissions, and counts and logs the denials.
-pub struct Authorizer<'a> {
+pub(crate) struct Authorizer<'a> {
     env: &'a Env,
     access: &'a mut Access,
     metrics: &'a mut Metrics,
@@ -109,17 +109,17 @@ pub struct Authorizer<'a> {
 }
 
 impl Authorizer<'_> {
-    pub fn users(&self) -> &Users {
+    pub(crate) fn users(&self) -> &Users {
         &self.access.users
     }
 
-    pub fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> &Config {
         &self.env.config
     }
 
     /// Checks that an unauthenticated, restricted or subscribed client may use a command.
     #[inline(never)]
-    pub fn may_run(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Outcome {
+    pub(crate) fn may_run(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Outcome {
         let Request { id, command, args, .. } = *request;
         if !client.session.is_authenticated() && !command.flags.has(Flags::NO_AUTH) {
             return Err(NOAUTH);
@@ -133,7 +133,13 @@ impl Authorizer<'_> {
     }
 
     /// Checks that a client may run or queue a command.
-    pub fn authorize(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) -> Outcome {
+    pub(crate) fn authorize(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+    ) -> Outcome {
         let Some(user) = client.session.restricted_user() else { return Ok(()) };
         let (database, context) = match &client.block.queued {
             Some(multi) => (multi.database, Context::Multi),
@@ -154,7 +160,7 @@ impl Authorizer<'_> {
 
     /// Checks that EXEC may run a command that was queued for `database`.
     #[inline]
-    pub fn authorize_in_block(
+    pub(crate) fn authorize_in_block(
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
@@ -180,7 +186,7 @@ impl Authorizer<'_> {
 
     /// Counts and logs a denial. Without `io`, the log lacks the client's file descriptor.
     #[cold]
-    pub fn deny(&mut self, io: Option<&mut ShardIo>, client: &Client, denial: Denial, context: Context) {
+    pub(crate) fn deny(&mut self, io: Option<&mut ShardIo>, client: &Client, denial: Denial, context: Context) {
         self.metrics.count_denial(denial.reason);
         let client = client_line(self.env, self.registry, io, client);
         self.access.log_denial(&self.env.config, denial, context, client);
@@ -196,7 +202,7 @@ impl Shard {
 
     /// Applies a user change, and closes clients whose user was deleted or lost a channel that they subscribe to. The
     /// client with id `asking` gets its reply first.
-    pub fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
+    pub(crate) fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
         self.access.users.apply(change);
         let clients = self.clients.iter().map(|connection| &connection.client);
         let revoked: Vec<_> = clients

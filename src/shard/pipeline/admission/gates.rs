@@ -5,7 +5,7 @@ use crate::shard::data::eviction::enforces_maxmemory;
 
 /// Flags for rare states. While all are off, they cost each command one branch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Gates {
+pub(crate) struct Gates {
     pub monitors: bool,
     /// Clients of this shard have tracking on.
     pub tracking: bool,
@@ -30,13 +30,13 @@ pub struct Gates {
 
 impl Gates {
     #[inline]
-    pub fn any(self) -> bool {
+    pub(crate) fn any(self) -> bool {
         self.cluster | self.any_rare()
     }
 
     /// Returns whether any gate other than `cluster` is on. Cluster mode has its own fast path.
     #[inline]
-    pub fn any_rare(self) -> bool {
+    pub(crate) fn any_rare(self) -> bool {
         self.monitors
             | self.tracking
             | self.paused
@@ -51,7 +51,7 @@ impl Gates {
 
 impl Shard {
     /// Recomputes the gates from the shard's state.
-    pub fn set_gates(&mut self) {
+    pub(crate) fn set_gates(&mut self) {
         self.gates = Gates {
             monitors: self.monitors.any(),
             tracking: self.tracking.client_count() > 0,

@@ -11,7 +11,7 @@
 //! | a RESP2 subscriber sends an ordinary command | ERR | `acl.rs` |
 //! | a BARRIER command while replies are pending | waits | this file |
 //! | DEBUG without `enable-debug-command` | ERR | this file |
-//! | keys of another node or of several slots | CROSSSLOT, CLUSTERDOWN, MOVED | `cluster/checks.rs` |
+//! | keys of another node or of several slots | CROSSSLOT, CLUSTERDOWN, MOVED | `cluster/route.rs` |
 //! | the cluster role is changing, or the bus lags | waits | `cluster/checks.rs` |
 //! | slots are about to move between shards | waits | this file |
 //! | a replica, for a client with CAPA redirect | REDIRECT; waits during FAILOVER | `redirect.rs` |
@@ -28,7 +28,7 @@
 //!
 //! | condition | result | decided in |
 //! |---|---|---|
-//! | the slot has moved or is migrating | MOVED, ASK, TRYAGAIN, CLUSTERDOWN | `cluster/checks.rs` |
+//! | the slot has moved or is migrating | MOVED, ASK, TRYAGAIN, CLUSTERDOWN | `cluster/route.rs` |
 //! | the node's state, as above | MISCONF to LOADING | `node_state.rs` |
 //! | eviction cannot make room | OOM | `data/eviction.rs` |
 //!
@@ -43,10 +43,10 @@
 
 pub(in crate::shard) mod acl;
 mod gates;
-pub mod node_state;
-pub mod redirect;
+pub(crate) mod node_state;
+pub(crate) mod redirect;
 
-pub use gates::Gates;
+pub(crate) use gates::Gates;
 use redirect::redirect_error;
 use tracing::warn;
 

@@ -32,7 +32,7 @@ const NO_APPEND: Error =
 /// A disk failure that prevents clients from writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum DiskTrouble {
+pub(crate) enum DiskTrouble {
     /// The last snapshot could not be saved, and `stop-writes-on-bgsave-error` is set.
     Snapshot = 1,
     /// The append-only file cannot be written.
@@ -56,7 +56,7 @@ fn requires_replicas(config: &Config) -> bool {
 
 impl Env {
     /// Returns whether the node's state could cause any command to be refused.
-    pub fn is_guarded(&self) -> bool {
+    pub(crate) fn is_guarded(&self) -> bool {
         self.role.is_replica()
             || self.loading != Loading::No
             || requires_replicas(&self.config)
@@ -67,7 +67,7 @@ impl Env {
     /// Checks that the node's state allows commands with these traits to run or be queued. `in_script` says whether a
     /// script calls them.
     #[inline(never)]
-    pub fn check_node_state(&self, traits: CombinedFlags, in_script: bool) -> Outcome {
+    pub(crate) fn check_node_state(&self, traits: CombinedFlags, in_script: bool) -> Outcome {
         let (has, lacks) = (traits.flags(), traits.lacking());
         let writes = has.has(Flags::WRITE);
         if writes && self.role == Role::Primary {
@@ -93,12 +93,12 @@ impl Env {
     }
 
     /// Returns whether this is a disconnected replica that must not serve stale data.
-    pub fn refuses_stale_data(&self) -> bool {
+    pub(crate) fn refuses_stale_data(&self) -> bool {
         self.role == (Role::Replica { link_up: false }) && !self.config.replica_serve_stale_data
     }
 
     /// Fails with MISCONF if the node cannot persist writes.
-    pub fn disk_trouble(&self) -> Outcome {
+    pub(crate) fn disk_trouble(&self) -> Outcome {
         match DiskTrouble::of(&self.shared) {
             None => Ok(()),
             Some(DiskTrouble::Snapshot) => Err(NO_SNAPSHOT),
@@ -113,7 +113,7 @@ impl Env {
 }
 
 /// Returns the combined traits of batched requests, excluding those from the primary.
-pub fn traits_of(env: &Env, requests: &[Request]) -> CombinedFlags {
+pub(crate) fn traits_of(env: &Env, requests: &[Request]) -> CombinedFlags {
     let requests = requests.iter().filter(|request| !request.origin.from_primary);
     requests
         .fold(CombinedFlags::default(), |all, request| all.and(CombinedFlags::of(env.commands.get(request.command))))

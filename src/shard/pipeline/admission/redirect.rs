@@ -8,7 +8,12 @@ use crate::shard::Env;
 
 /// Returns the REDIRECT error for a command with these flags, if it gets one. Only for a node that is, or is
 /// becoming, a replica. `primary` is the primary that it follows, if that is known.
-pub fn redirect_error(env: &Env, primary: Option<&PrimaryAddress>, client: &Client, flags: Flags) -> Option<Error> {
+pub(crate) fn redirect_error(
+    env: &Env,
+    primary: Option<&PrimaryAddress>,
+    client: &Client,
+    flags: Flags,
+) -> Option<Error> {
     let needs_primary = flags.has(Flags::WRITE) || flags.has(Flags::READONLY) && !client.session.read_only;
     if !client.identity.follows_redirects || !needs_primary || env.config.cluster_enabled {
         return None;

@@ -16,15 +16,15 @@ pub(super) struct Payload<'a> {
 
 impl<'a> Payload<'a> {
     /// Creates a payload that is copied to each subscriber.
-    pub fn small(bytes: &'a [u8]) -> Payload<'a> {
+    pub(super) fn small(bytes: &'a [u8]) -> Payload<'a> {
         Payload { bytes, shared: None }
     }
 
-    pub fn shared(bytes: &'a Bytes) -> Payload<'a> {
+    pub(super) fn shared(bytes: &'a Bytes) -> Payload<'a> {
         Payload { bytes, shared: Some(bytes) }
     }
 
-    pub fn write(self, out: &mut Writer<'_>) {
+    pub(super) fn write(self, out: &mut Writer<'_>) {
         match self.shared {
             Some(bytes) => out.bulk_shared(bytes),
             None => out.bulk(self.bytes),
@@ -44,7 +44,7 @@ struct Publication {
 /// The messages that one shard publishes to another in one tick. If a reply awaits the receiver counts, the same
 /// allocation is sent back with them.
 #[derive(Default)]
-pub struct Publications {
+pub(crate) struct Publications {
     data: Vec<u8>,
     large_payloads: Vec<Bytes>,
     items: Vec<Publication>,

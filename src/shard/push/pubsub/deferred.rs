@@ -24,27 +24,27 @@ impl Deferred {
 
 impl PubSub {
     /// Defers a message for the running client until after its command's reply.
-    pub fn defer_for(&mut self, client: &Client, message: &Out) {
+    pub(crate) fn defer_for(&mut self, client: &Client, message: &Out) {
         self.deferred.of(client.socket)[index(client.session.proto)].append(message);
     }
 
     /// Takes the messages deferred for the running client.
     #[inline]
-    pub fn take_deferred(&mut self, client: &Client) -> Option<Out> {
+    pub(crate) fn take_deferred(&mut self, client: &Client) -> Option<Out> {
         let at = self.deferred.0.iter().position(|(socket, _)| *socket == client.socket)?;
         let (_, mut messages) = self.deferred.0.swap_remove(at);
         Some(std::mem::take(&mut messages[index(client.session.proto)]))
     }
 
     #[inline]
-    pub fn has_deferred(&self) -> bool {
+    pub(crate) fn has_deferred(&self) -> bool {
         !self.deferred.0.is_empty()
     }
 
     /// Appends the messages that a client received during its own command after the reply. Inside a MULTI block they
     /// stay deferred.
     #[inline]
-    pub fn flush_deferred(&mut self, clients: &mut ClientTable, client: &mut Client) {
+    pub(crate) fn flush_deferred(&mut self, clients: &mut ClientTable, client: &mut Client) {
         if self.has_deferred() && !client.output.muted && !client.session.modes.in_block {
             self.write_deferred(clients, client);
         }
@@ -58,7 +58,7 @@ impl PubSub {
 
     /// Delivers all deferred messages. Runs at the end of the tick, when no command is running.
     #[cold]
-    pub fn flush_all_deferred(&mut self, env: &Env, clients: &mut ClientTable) {
+    pub(crate) fn flush_all_deferred(&mut self, env: &Env, clients: &mut ClientTable) {
         for (socket, messages) in std::mem::take(&mut self.deferred.0) {
             clients.with_client(socket, |clients, client| {
                 push_message(env, clients, client, &messages[index(client.session.proto)]);

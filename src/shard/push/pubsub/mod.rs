@@ -17,9 +17,9 @@ mod subscriptions;
 
 use slab::Slab;
 
-pub use batch::Publications;
-pub use publish::Publisher;
-pub use subscriptions::{announce_to_others, confirm_from_task};
+pub(crate) use batch::Publications;
+pub(crate) use publish::Publisher;
+pub(crate) use subscriptions::{announce_to_others, confirm_from_task};
 
 use self::deferred::Deferred;
 use crate::pubsub::{Kind, Registry};
@@ -41,7 +41,7 @@ struct PendingPublish {
 }
 
 /// Per-shard pub/sub state.
-pub struct PubSub {
+pub(crate) struct PubSub {
     registry: Registry,
     outgoing: Vec<Option<Box<Publications>>>,
     #[allow(clippy::vec_box)] // they travel boxed
@@ -68,7 +68,7 @@ fn index(proto: Proto) -> usize {
 }
 
 impl PubSub {
-    pub fn new(here: usize) -> PubSub {
+    pub(crate) fn new(here: usize) -> PubSub {
         PubSub {
             registry: Registry::new(here, 0),
             outgoing: Vec::new(),
@@ -83,19 +83,19 @@ impl PubSub {
         }
     }
 
-    pub fn set_shards(&mut self, shards: usize) {
+    pub(crate) fn set_shards(&mut self, shards: usize) {
         self.registry.set_shards(shards);
         self.outgoing.resize_with(shards, || None);
         self.reach.resize(shards, 0);
     }
 
     /// Returns this shard's subscriptions, with the counts that other shards have announced.
-    pub fn registry(&self) -> &Registry {
+    pub(crate) fn registry(&self) -> &Registry {
         &self.registry
     }
 
     /// Returns how many subscribers would receive a message, based on the counts that other shards have announced.
-    pub fn receivers(&mut self, kind: Kind, channel: &[u8]) -> i64 {
+    pub(crate) fn receivers(&mut self, kind: Kind, channel: &[u8]) -> i64 {
         let mut receivers = 0;
         self.registry.for_each_match(kind, channel, |_, topic| {
             receivers += topic.counts().iter().map(|count| i64::from(*count)).sum::<i64>()
@@ -105,7 +105,7 @@ impl PubSub {
 
     /// Schedules subscribers with pushed messages for sending. Sending to many subscribers costs far more than polling
     /// for more messages, so it waits for a tick without new messages, up to `GATHER_TICKS`.
-    pub fn send_pushed(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+    pub(crate) fn send_pushed(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
         let more = std::mem::take(&mut self.pushed_this_tick);
         if more && self.pushed.len() >= GATHER_SUBSCRIBERS && self.gathered < GATHER_TICKS {
             self.gathered += 1;
@@ -116,7 +116,7 @@ impl PubSub {
     }
 
     /// Posts the messages published in this tick to the other shards.
-    pub fn post(&mut self, io: &mut ShardIo) {
+    pub(crate) fn post(&mut self, io: &mut ShardIo) {
         for shard in 0..self.outgoing.len() {
             self.post_to(io, shard);
         }
@@ -129,7 +129,7 @@ impl PubSub {
     }
 
     /// Adds another shard's receiver counts, and sends the replies that were waiting only for that shard.
-    pub fn on_published(&mut self, env: &Env, clients: &mut ClientTable, mut batch: Box<Publications>) {
+    pub(crate) fn on_published(&mut self, env: &Env, clients: &mut ClientTable, mut batch: Box<Publications>) {
         for (ticket, received) in batch.counts() {
             let Some(waiting) = self.waiting.get_mut(ticket) else { continue };
             waiting.receivers += i64::from(received);
@@ -160,7 +160,7 @@ impl PubSub {
 }
 
 /// Sends a client an out-of-band message.
-pub fn push_message(env: &Env, clients: &mut ClientTable, client: &mut Client, message: &Out) {
+pub(crate) fn push_message(env: &Env, clients: &mut ClientTable, client: &mut Client, message: &Out) {
     clients.ensure_output_buffer(client);
     if client.push(message, env.config.client_output_buffer_limit.pubsub.hard_bytes) {
         clients.flush_later([client.socket]);

@@ -15,7 +15,7 @@ use crate::shard::{Env, Message, ShardIo};
 use crate::slots::slot_of;
 
 /// The pub/sub state, together with the parts that a published message is written to and counted in.
-pub struct Publisher<'a> {
+pub(crate) struct Publisher<'a> {
     pub pubsub: &'a mut PubSub,
     pub env: &'a Env,
     pub clients: &'a mut ClientTable,
@@ -25,7 +25,13 @@ pub struct Publisher<'a> {
 impl Publisher<'_> {
     /// Publishes the message of a client's PUBLISH or SPUBLISH. Returns the receiver count, or `None` if other shards
     /// have subscribers. [`PubSub::on_published`] then writes the reply.
-    pub fn publish_for(&mut self, io: &mut ShardIo, client: &mut Client, kind: Kind, args: &Args<'_>) -> Option<i64> {
+    pub(crate) fn publish_for(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        kind: Kind,
+        args: &Args<'_>,
+    ) -> Option<i64> {
         let channel = args.get(1);
         let large = args.get(2).len() >= ATTACH_MIN_BYTES;
         let shared = large.then(|| args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2))));
@@ -44,7 +50,7 @@ impl Publisher<'_> {
 
     /// Publishes without waiting, for transactions, scripts and keyspace events. Returns the receiver count, trusting
     /// the counts that other shards have announced.
-    pub fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
+    pub(crate) fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
         let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| Bytes::copy_from_slice(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
         let receivers = i64::from(self.publish_here(kind, channel, payload));
@@ -54,7 +60,7 @@ impl Publisher<'_> {
     }
 
     /// Publishes a keyspace event, if `notify-keyspace-events` enables it.
-    pub fn publish_event(&mut self, io: &mut ShardIo, db: u16, class: EventClass, name: &str, key: &[u8]) {
+    pub(crate) fn publish_event(&mut self, io: &mut ShardIo, db: u16, class: EventClass, name: &str, key: &[u8]) {
         let wanted = self.env.config.notify_keyspace_events;
         if !wanted.has(class) || self.pubsub.registry.is_empty() {
             return;
@@ -70,7 +76,7 @@ impl Publisher<'_> {
     }
 
     /// Delivers another shard's publications to this shard's subscribers.
-    pub fn on_publications(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Publications>) {
+    pub(crate) fn on_publications(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Publications>) {
         batch.deliver(|kind, channel, payload| self.publish_here(kind, channel, payload));
         if batch.is_awaited() {
             io.post(from, Message::Published(batch));

@@ -14,14 +14,14 @@ use crate::shard::{Env, Notice, ShardIo, post_notice_to_others};
 
 impl PubSub {
     /// Returns the distinct `names` that the client is not yet subscribed to.
-    pub fn new_subscriptions(&self, kind: Kind, client: SocketId, names: &[Bytes]) -> Arc<[Bytes]> {
+    pub(crate) fn new_subscriptions(&self, kind: Kind, client: SocketId, names: &[Bytes]) -> Arc<[Bytes]> {
         let mut seen = hashbrown::HashSet::new();
         let is_new = |name: &&Bytes| !self.registry.is_subscribed(kind, name, client) && seen.insert((*name).clone());
         names.iter().filter(is_new).cloned().collect()
     }
 
     /// Subscribes a client and writes the confirmations.
-    pub fn subscribe(&mut self, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
+    pub(crate) fn subscribe(&mut self, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
         let registry = &mut self.registry;
         for name in names {
             registry.subscribe(kind, name.clone(), client.socket);
@@ -33,7 +33,13 @@ impl PubSub {
 
     /// Unsubscribes a client from `names`, or from everything of this kind if there are none, and writes the
     /// confirmations. Returns the names that it had been subscribed to.
-    pub fn unsubscribe(&mut self, client: &mut Client, kind: Kind, names: Vec<Bytes>, out: &mut Out) -> Arc<[Bytes]> {
+    pub(crate) fn unsubscribe(
+        &mut self,
+        client: &mut Client,
+        kind: Kind,
+        names: Vec<Bytes>,
+        out: &mut Out,
+    ) -> Arc<[Bytes]> {
         let registry = &mut self.registry;
         let names = if names.is_empty() { registry.subscriptions(kind, client.socket) } else { names };
         let mut out = Writer::new(out, client.session.proto);
@@ -53,7 +59,7 @@ impl PubSub {
     }
 
     /// Removes a client's subscriptions from this shard's registry and returns them.
-    pub fn remove_subscriptions(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
+    pub(crate) fn remove_subscriptions(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
         let left = self.registry.leave(client);
         let of = |wanted: Kind| left.iter().filter(|(kind, _)| *kind == wanted).map(|(_, name)| name.clone()).collect();
         [Kind::Channel, Kind::Pattern, Kind::ShardChannel]
@@ -65,14 +71,20 @@ impl PubSub {
 
     /// Ends all subscriptions of a disconnecting client.
     #[cold]
-    pub fn unsubscribe_all(&mut self, env: &Env, io: &mut ShardIo, client: SocketId) {
+    pub(crate) fn unsubscribe_all(&mut self, env: &Env, io: &mut ShardIo, client: SocketId) {
         for (kind, names) in self.remove_subscriptions(client) {
             announce_to_others(env, io, kind, names, Change::Left);
         }
     }
 
     /// Unsubscribes this shard's clients from shard channels, and notifies them.
-    pub fn close_shard_channels(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo, names: &[Bytes]) {
+    pub(crate) fn close_shard_channels(
+        &mut self,
+        env: &Env,
+        clients: &mut ClientTable,
+        io: &mut ShardIo,
+        names: &[Bytes],
+    ) {
         let (kind, mut left) = (Kind::ShardChannel, Vec::new());
         for name in names {
             let mut subscribers = Vec::new();
@@ -96,14 +108,21 @@ impl PubSub {
     }
 
     /// Counts the subscriptions that the shard `owner` has added or removed. This shard's own are already counted.
-    pub fn on_subscription_change(&mut self, env: &Env, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
+    pub(crate) fn on_subscription_change(
+        &mut self,
+        env: &Env,
+        owner: usize,
+        kind: Kind,
+        names: &[Bytes],
+        change: Change,
+    ) {
         if env.id != owner {
             names.iter().for_each(|name| self.registry.on_announcement(kind, name, owner, change));
         }
     }
 
     /// Sends the running client confirmations, which CLIENT REPLY does not silence.
-    pub fn confirm(&mut self, clients: &mut ClientTable, client: &mut Client, out: &Out) {
+    pub(crate) fn confirm(&mut self, clients: &mut ClientTable, client: &mut Client, out: &Out) {
         if client.output.muted {
             return self.defer_for(client, out);
         }
@@ -112,7 +131,7 @@ impl PubSub {
 }
 
 /// Returns confirmations for a task to reply with. For a muted client, pushes them directly and returns nothing.
-pub fn confirm_from_task(env: &Env, clients: &mut ClientTable, client: &mut Client, out: Out) -> Out {
+pub(crate) fn confirm_from_task(env: &Env, clients: &mut ClientTable, client: &mut Client, out: Out) -> Out {
     if !client.output.muted {
         return out;
     }
@@ -121,7 +140,7 @@ pub fn confirm_from_task(env: &Env, clients: &mut ClientTable, client: &mut Clie
 }
 
 /// Notifies every other shard of added or removed subscriptions, without waiting.
-pub fn announce_to_others(env: &Env, io: &mut ShardIo, kind: Kind, names: Arc<[Bytes]>, change: Change) {
+pub(crate) fn announce_to_others(env: &Env, io: &mut ShardIo, kind: Kind, names: Arc<[Bytes]>, change: Change) {
     post_notice_to_others(env, io, || Notice::Subscriptions { kind, names: names.clone(), change });
 }
 

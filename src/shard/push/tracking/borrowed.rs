@@ -18,13 +18,13 @@ use crate::transaction::checkout::CheckOut;
 
 impl Tracking {
     /// Copies the readers of the keys that are lent for writing into the check-out.
-    pub fn lend_readers(&self, checkout: &mut CheckOut) {
+    pub(crate) fn lend_readers(&self, checkout: &mut CheckOut) {
         let copy = |(slot, key): (u16, &[u8])| Some((key.into(), self.table.readers(slot, key)?.clone()));
         checkout.readers = checkout.writable_keys().filter_map(copy).collect();
     }
 
     /// Keeps only those readers of a changed key that have read it after the change.
-    pub fn restore_readers(&mut self, checkout: &CheckOut, key: &[u8]) {
+    pub(crate) fn restore_readers(&mut self, checkout: &CheckOut, key: &[u8]) {
         self.table.take(key);
         if let Some(readers) = checkout.readers.get(key) {
             readers.for_each(|reader| self.table.remember(key, reader));
@@ -36,14 +36,14 @@ impl Tracking {
 
 impl Tracking {
     #[inline]
-    pub fn borrow_readers(&mut self, checkout: &mut CheckOut) {
+    pub(crate) fn borrow_readers(&mut self, checkout: &mut CheckOut) {
         if !checkout.readers.is_empty() {
             self.borrowed.extend(std::mem::take(&mut checkout.readers));
         }
     }
 
     #[inline]
-    pub fn return_readers(&mut self, checkout: &mut CheckOut) {
+    pub(crate) fn return_readers(&mut self, checkout: &mut CheckOut) {
         if self.borrowed.is_empty() {
             return;
         }
@@ -69,7 +69,7 @@ impl Tracking {
 
 impl Invalidator<'_> {
     /// Invalidates the borrowed keys that `changes` reports as modified, once per record.
-    pub fn invalidate_borrowed_in(&mut self, changes: &mut Changes, author: Option<Author>) {
+    pub(crate) fn invalidate_borrowed_in(&mut self, changes: &mut Changes, author: Option<Author>) {
         let records = changes.unseen();
         if self.tracking.borrowed.is_empty() && self.tracking.prefixes.is_empty() {
             return;

@@ -27,7 +27,7 @@ impl Invalidator<'_> {
 
     /// Clears the tracking table and announces that this shard has completed its part of a flush. Earlier replies have
     /// already been posted, so the notice reaches each shard after them.
-    pub fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
+    pub(crate) fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
         self.tracking.table.clear();
         for shard in 0..self.env.shards() {
             if shard == self.env.id {
@@ -39,7 +39,7 @@ impl Invalidator<'_> {
     }
 
     /// Counts one more shard as having completed a flush. After the last one, notifies every tracking client.
-    pub fn on_flush(&mut self, flush: FlushId) {
+    pub(crate) fn on_flush(&mut self, flush: FlushId) {
         let flushes = &mut self.tracking.flushes;
         let at = flushes.iter().position(|(known, _)| *known == flush).unwrap_or_else(|| {
             flushes.push((flush, 0));
@@ -63,7 +63,7 @@ impl Invalidator<'_> {
     /// Finishes a tracking client's command: sends invalidations for its own writes after the reply, and clears CLIENT
     /// CACHING.
     #[cold]
-    pub fn after_command(&mut self, client: &mut Client, id: CommandId) {
+    pub(crate) fn after_command(&mut self, client: &mut Client, id: CommandId) {
         if client.paused_by.has(PauseReason::WORKING) {
             return; // the command is still running
         }
@@ -80,7 +80,7 @@ impl Invalidator<'_> {
     }
 
     /// Posts and delivers the invalidations that are pending at the end of the tick.
-    pub fn end_tick(&mut self, io: &mut ShardIo) {
+    pub(crate) fn end_tick(&mut self, io: &mut ShardIo) {
         self.post(io);
         self.receive(io);
     }
@@ -88,7 +88,7 @@ impl Invalidator<'_> {
     /// Puts the invalidations for other shards into their inboxes. Must run before any message or reply leaves this
     /// shard.
     #[inline]
-    pub fn post(&mut self, io: &mut ShardIo) {
+    pub(crate) fn post(&mut self, io: &mut ShardIo) {
         if self.tracking.has_outgoing | !self.tracking.prefixes.has_no_changes() {
             self.fill_inboxes(io);
         }
@@ -111,7 +111,7 @@ impl Invalidator<'_> {
     /// Delivers pending invalidations to this shard's clients. Must run before each request and each message is
     /// handled, since either may be a consequence of the write.
     #[inline]
-    pub fn receive(&mut self, io: &mut ShardIo) {
+    pub(crate) fn receive(&mut self, io: &mut ShardIo) {
         if self.env.shared.of(self.env.id).inbox.is_filled() | !self.tracking.deferred.is_empty() {
             self.empty_inbox(io);
         }
@@ -138,7 +138,7 @@ impl Invalidator<'_> {
     }
 
     /// Reports to a client of this shard that its redirection target has disconnected.
-    pub fn on_redirect_lost(&mut self, socket: SocketId) {
+    pub(crate) fn on_redirect_lost(&mut self, socket: SocketId) {
         self.clients.with_client(socket, |clients, client| lose_redirect(self.env, clients, client));
     }
 

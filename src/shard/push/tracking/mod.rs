@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
 
-pub use output::send_missed_invalidations;
+pub(crate) use output::send_missed_invalidations;
 
 use crate::commands::{Flags, keys};
 use crate::resp::Args;
@@ -38,10 +38,10 @@ use crate::tracking::{
 use crate::types::rng::Rng;
 
 /// Identifies a FLUSHALL or FLUSHDB: the coordinating shard and its sequence number there.
-pub type FlushId = (usize, u64);
+pub(crate) type FlushId = (usize, u64);
 
 /// Per-shard client-side caching state.
-pub struct Tracking {
+pub(crate) struct Tracking {
     /// The readers of each of this shard's keys.
     table: Table,
     /// The `BCAST` subscribers of each prefix. Identical on every shard.
@@ -68,7 +68,7 @@ pub struct Tracking {
 }
 
 impl Tracking {
-    pub fn new(seed: u64) -> Tracking {
+    pub(crate) fn new(seed: u64) -> Tracking {
         Tracking {
             table: Table::default(),
             prefixes: Prefixes::default(),
@@ -86,42 +86,42 @@ impl Tracking {
         }
     }
 
-    pub fn set_shards(&mut self, shards: usize) {
+    pub(crate) fn set_shards(&mut self, shards: usize) {
         self.outgoing.resize_with(shards, Messages::default);
     }
 
     /// Returns whether any client tracks changes to this shard's keys.
-    pub fn watches_keys(&self) -> bool {
+    pub(crate) fn watches_keys(&self) -> bool {
         !self.table.is_empty() || !self.prefixes.is_empty()
     }
 
     #[inline]
-    pub fn table(&self) -> &Table {
+    pub(crate) fn table(&self) -> &Table {
         &self.table
     }
 
     /// Removes the readers of slots that move to another shard.
-    pub fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
+    pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
         self.table.take_slots(slots)
     }
 
     /// Adds the readers of slots that arrive from another shard.
-    pub fn insert_slots(&mut self, readers: Vec<(u16, Part)>) {
+    pub(crate) fn insert_slots(&mut self, readers: Vec<(u16, Part)>) {
         self.table.insert_slots(readers);
     }
 
     /// Returns the number of this shard's clients that have tracking on.
-    pub fn client_count(&self) -> usize {
+    pub(crate) fn client_count(&self) -> usize {
         self.clients
     }
 
     /// Returns the number of `BCAST` prefixes in the node.
-    pub fn prefix_count(&self) -> usize {
+    pub(crate) fn prefix_count(&self) -> usize {
         self.prefixes.len()
     }
 
     /// Turns a client's tracking on, or changes its settings. Every shard learns its `BCAST` prefixes.
-    pub fn enable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client, settings: Settings) {
+    pub(crate) fn enable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client, settings: Settings) {
         let tracker = Tracker { shard: env.id, socket: client.socket };
         if client.tracking.is_none() {
             self.clients += 1;
@@ -137,7 +137,7 @@ impl Tracking {
 
     /// Turns a client's tracking off, and returns whether it was on. As in Redis, its recorded reads stay until the
     /// keys change, and it is then notified only if it tracks again.
-    pub fn disable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+    pub(crate) fn disable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
         let Some(settings) = client.tracking.take() else { return false };
         let tracker = Tracker { shard: env.id, socket: client.socket };
         client.tracks = false;
@@ -150,11 +150,11 @@ impl Tracking {
         true
     }
 
-    pub fn add_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
+    pub(crate) fn add_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
         settings.prefixes.iter().for_each(|prefix| self.prefixes.add(prefix, tracker, settings.noloop));
     }
 
-    pub fn remove_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
+    pub(crate) fn remove_prefixes(&mut self, tracker: Tracker, settings: &Settings) {
         settings.prefixes.iter().for_each(|prefix| self.prefixes.remove(prefix, tracker));
     }
 
@@ -196,12 +196,12 @@ impl Tracking {
     }
 
     /// Records that a client of another shard has read keys of this shard.
-    pub fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
+    pub(crate) fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
         keys.iter().for_each(|key| self.table.remember(key, reader));
     }
 
     /// Allocates the id of a flush that this shard is about to coordinate.
-    pub fn begin_flush(&mut self, env: &Env) -> FlushId {
+    pub(crate) fn begin_flush(&mut self, env: &Env) -> FlushId {
         self.flushes_begun += 1;
         (env.id, self.flushes_begun)
     }
@@ -212,14 +212,14 @@ impl Tracking {
     }
 
     /// Returns whether a flush that this shard has completed still awaits notices from other shards.
-    pub fn awaits_flush(&self, flush: FlushId) -> bool {
+    pub(crate) fn awaits_flush(&self, flush: FlushId) -> bool {
         self.flushes.iter().any(|(known, _)| *known == flush)
     }
 }
 
 /// The cause of a change, which determines whether NOLOOP applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub(crate) enum Cause {
     Command,
     /// Lazy expiry during a command, whose client need not be notified, or active expiry.
     Expiry,
@@ -227,7 +227,7 @@ pub enum Cause {
 }
 
 /// The tracking state, together with the clients that its invalidations are written to.
-pub struct Invalidator<'a> {
+pub(crate) struct Invalidator<'a> {
     pub tracking: &'a mut Tracking,
     pub env: &'a Env,
     pub clients: &'a mut ClientTable,
@@ -235,7 +235,7 @@ pub struct Invalidator<'a> {
 
 impl Invalidator<'_> {
     /// Invalidates a changed key of this shard. `own` is where the author's invalidation goes, if it has read the key.
-    pub fn invalidate(&mut self, key: &[u8], author: Option<Author>, own: Place, cause: Cause) {
+    pub(crate) fn invalidate(&mut self, key: &[u8], author: Option<Author>, own: Place, cause: Cause) {
         let readers = self.tracking.table.take(key);
         self.invalidate_for(readers, key, author, own, cause);
     }
@@ -267,7 +267,7 @@ impl Invalidator<'_> {
     }
 
     /// Evicts up to `max_keys` random keys until the table is within its limit. Their readers receive invalidations.
-    pub fn enforce_table_limit(&mut self, max_keys: usize) {
+    pub(crate) fn enforce_table_limit(&mut self, max_keys: usize) {
         let limit = self.env.config.tracking_table_max_keys;
         if limit == 0 {
             return;

@@ -14,7 +14,7 @@ const CHANNEL: &str = "__redis__:invalidate";
 /// Invalidates everything for a client that missed invalidations while its output was full. Its commands were
 /// paused too.
 #[cold]
-pub fn send_missed_invalidations(env: &Env, clients: &mut ClientTable, client: &mut Client) {
+pub(crate) fn send_missed_invalidations(env: &Env, clients: &mut ClientTable, client: &mut Client) {
     client.output.missed_invalidations = false;
     push_invalidation(env, clients, client, Place::Last, Value::Anything);
 }

@@ -65,7 +65,7 @@ struct Driver {
 }
 
 /// Starts the balancing task unless it is running. A node that has only ever had one shard does not run it.
-pub fn start(core: &Rc<Core<Shard>>) {
+pub(crate) fn start(core: &Rc<Core<Shard>>) {
     if !core.with(|shard, _| std::mem::replace(&mut shard.coordinator.is_balancing, true)) {
         core.tasks.spawn(follow_load(core.clone()));
     }

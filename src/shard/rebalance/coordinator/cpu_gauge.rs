@@ -8,21 +8,21 @@ use crate::runtime::available_cpus;
 /// `USER_HZ`, the unit of `/proc/stat`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-pub struct Processors {
+pub(crate) struct Processors {
     cpus: Vec<usize>,
     quota: usize,
 }
 
 impl Processors {
     /// Reads the process's CPU mask and quota. Must be called on a thread that is not pinned.
-    pub fn of_process() -> Processors {
+    pub(crate) fn of_process() -> Processors {
         let cpus = available_cpus();
         Processors { quota: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
     }
 }
 
 #[derive(Default)]
-pub struct CpuGauge {
+pub(crate) struct CpuGauge {
     /// The time and value of the last reading of idle seconds.
     last: Option<(Instant, f64)>,
     /// CPU seconds used by the shards since the last reading.
@@ -32,11 +32,11 @@ pub struct CpuGauge {
 }
 
 impl CpuGauge {
-    pub fn age_ms(&self) -> Option<u128> {
+    pub(crate) fn age_ms(&self) -> Option<u128> {
         self.last.map(|(then, _)| then.elapsed().as_millis())
     }
 
-    pub fn read(&mut self, processors: &Processors) {
+    pub(crate) fn read(&mut self, processors: &Processors) {
         let (now, quota) = (Instant::now(), processors.quota as f64);
         let idle = std::fs::read_to_string("/proc/stat").ok().and_then(|stat| idle_seconds(&stat, &processors.cpus));
         self.available = idle.map_or(Some(quota), |idle| {

@@ -1,10 +1,10 @@
 //! Work that one shard does for the whole node: load balancing, driving slot moves, admitting new shards, and ordering
 //! configuration changes.
 
-pub mod balancing;
+pub(crate) mod balancing;
 mod config_lock;
-pub mod cpu_gauge;
-pub mod slot_moves;
+pub(crate) mod cpu_gauge;
+pub(crate) mod slot_moves;
 
 pub(in crate::shard) use config_lock::with_config_lock;
 use tracing::info;
@@ -26,7 +26,7 @@ pub(in crate::shard) struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn balance_info(&self) -> &BalanceInfo {
+    pub(crate) fn balance_info(&self) -> &BalanceInfo {
         &self.balance_info
     }
 
@@ -41,7 +41,7 @@ impl Coordinator {
     }
 
     /// Sets the shards that the next balancing round admits. Any that were still pending exit.
-    pub fn set_pending_shards(&mut self, pending: Option<PendingShards>) {
+    pub(crate) fn set_pending_shards(&mut self, pending: Option<PendingShards>) {
         self.pending_shards = pending;
     }
 
@@ -50,13 +50,13 @@ impl Coordinator {
     }
 
     /// Returns the node's shard count once the pending shards have joined, if there are any.
-    pub fn planned_shards(&self) -> Option<usize> {
+    pub(crate) fn planned_shards(&self) -> Option<usize> {
         self.pending_shards.as_ref().map(PendingShards::shards)
     }
 
     /// Returns whether a check of the TLS files is due, and if so records that it has begun. An interval of 0 turns
     /// the checks off.
-    pub fn begin_tls_check(&mut self, now_ms: u64, interval_ms: u64) -> bool {
+    pub(crate) fn begin_tls_check(&mut self, now_ms: u64, interval_ms: u64) -> bool {
         let is_due = interval_ms > 0 && now_ms.saturating_sub(self.tls_checked_ms) >= interval_ms;
         if is_due {
             self.tls_checked_ms = u64::MAX;
@@ -64,7 +64,7 @@ impl Coordinator {
         is_due
     }
 
-    pub fn end_tls_check(&mut self, now_ms: u64) {
+    pub(crate) fn end_tls_check(&mut self, now_ms: u64) {
         self.tls_checked_ms = now_ms;
     }
 }

@@ -45,7 +45,7 @@ const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 
 /// How much a move may delay clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub(crate) enum Need {
     /// An operator has requested the move.
     Required,
     Optional,
@@ -72,7 +72,7 @@ impl Obstacle {
 }
 
 /// Moves slots between shards. On success, the slot map equals `target`.
-pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
+pub(crate) async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
     let (started, mut steps) = (Instant::now(), 0);
     let outcome = run_exclusively(core, async {
         while let Some(next) = next_step(core, target).await {
@@ -96,7 +96,7 @@ pub async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) ->
 }
 
 /// Lets the pending shards join the node.
-pub async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
+pub(crate) async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
     run_exclusively(core, take_step(core, Step::AddShards, Need::Required)).await
 }
 
@@ -116,7 +116,7 @@ async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Out
 }
 
 /// Returns the slots above [`LARGE_SLOT_TRANSFERS`], each with its shard.
-pub async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
+pub(crate) async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)> {
     let look = |shard: &mut Shard, _: &mut ShardIo| -> Vec<_> {
         shard.data.keyspace().large_slots(LARGE_SLOT_TRANSFERS).into_iter().map(|slot| (slot, shard.env.id)).collect()
     };

@@ -25,7 +25,7 @@ pub(in crate::shard::scripts) struct KeyClaims<'a> {
 impl KeyClaims<'_> {
     /// Claims a script's declared keys, which the footprint's transaction holds if it has one. Returns `false` if the
     /// script must wait for them.
-    pub fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
+    pub(crate) fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
         for key in declared_keys(args, invocation.keys) {
             let hash = footprint.hash(self.data.keyspace().hasher(), key);
             if footprint.transaction.is_none() && !self.claim_here(footprint, hash) {
@@ -51,7 +51,7 @@ impl KeyClaims<'_> {
         self.env.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
     }
 
-    pub fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
+    pub(crate) fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
         if !footprint.holds_whole_node {
             if !self.is_alone() {
                 return Err(Need::WholeNode);
@@ -65,7 +65,7 @@ impl KeyClaims<'_> {
 
     /// Ensures that a command's keys are available and that its changes can be undone. Returns the hash of its single
     /// key, if that was computed.
-    pub fn claim_keys(
+    pub(crate) fn claim_keys(
         &mut self,
         invocation: &Invocation,
         footprint: &mut Footprint,

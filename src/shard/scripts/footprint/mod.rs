@@ -113,7 +113,7 @@ pub(super) struct Fetched(Vec<Name>);
 
 impl Footprint {
     /// Restores the before-images, and drops the log and the deferred effects.
-    pub fn roll_back(&mut self, data: &mut Data) {
+    pub(super) fn roll_back(&mut self, data: &mut Data) {
         assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
         for image in self.images.drain(..) {
             data.keyspace_with(image.slot()).restore(image);
@@ -124,18 +124,18 @@ impl Footprint {
     /// Directs log entries into the script's block until [`Footprint::leave_log`]. Unless `replicates`, only expiries
     /// are logged.
     #[inline]
-    pub fn enter_log(&mut self, data: &mut Data, replicates: bool) {
+    pub(super) fn enter_log(&mut self, data: &mut Data, replicates: bool) {
         data.begin_block(std::mem::take(&mut self.log));
         data.set_unlogged(!replicates);
     }
 
     #[inline]
-    pub fn leave_log(&mut self, data: &mut Data) {
+    pub(super) fn leave_log(&mut self, data: &mut Data) {
         data.set_unlogged(false);
         self.log = data.log_mut().leave_block();
     }
 
-    pub fn defer(&mut self, effect: Effect) {
+    pub(super) fn defer(&mut self, effect: Effect) {
         self.deferred_bytes += size_of::<Effect>()
             + match &effect {
                 Effect::KeyChanges(changes) | Effect::BorrowedKeyChanges(changes) => changes.bytes(),
@@ -148,34 +148,34 @@ impl Footprint {
 
     /// Defers a tracked read so that it is recorded again after the commit. The script's earlier writes remove their
     /// keys from the tracking table only then.
-    pub fn repeat_read_after_changes(&mut self, call: &Call, args: &Args<'_>, reader: Reader) {
+    pub(super) fn repeat_read_after_changes(&mut self, call: &Call, args: &Args<'_>, reader: Reader) {
         if self.wrote && !self.deferred_effects.is_empty() {
             self.defer(Effect::TrackedRead(*call, args.to_owned(), reader));
         }
     }
 
     /// Returns whether the footprint exceeds the limits on rollback state.
-    pub fn is_too_large(&self) -> bool {
+    pub(super) fn is_too_large(&self) -> bool {
         self.deferred_bytes > SCRIPT_DEFERRED_BYTES
             || self.keys.len() > SCRIPT_KEYS
             || self.fetches.len() >= SCRIPT_FETCHES
     }
 
-    pub fn can_roll_back(&self) -> bool {
+    pub(super) fn can_roll_back(&self) -> bool {
         !self.holds_whole_node
     }
 
-    pub fn holds_anything(&self) -> bool {
+    pub(super) fn holds_anything(&self) -> bool {
         self.holds_whole_node || !self.keys.is_empty()
     }
 
-    pub fn add_fetched(&mut self, keys: Fetched, transaction: usize) {
+    pub(super) fn add_fetched(&mut self, keys: Fetched, transaction: usize) {
         self.fetches.push(transaction);
         keys.0.into_iter().for_each(|name| self.add(name, Some(transaction)));
     }
 
     /// Returns its locks on this shard, and the transactions that hold its other locks.
-    pub fn locks(&self) -> (&[Ticket], impl Iterator<Item = usize>) {
+    pub(super) fn locks(&self) -> (&[Ticket], impl Iterator<Item = usize>) {
         (&self.tickets, self.transaction.iter().chain(&self.fetches).copied())
     }
 

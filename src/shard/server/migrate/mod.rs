@@ -10,7 +10,7 @@
 
 mod pool;
 
-pub use pool::MigratePool;
+pub(crate) use pool::MigratePool;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const PAUSE_POLL: Duration = Duration::from_millis(1);
 
 type Key = Vec<u8>;
 
-pub async fn migrate(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
+pub(super) async fn migrate(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let args = call.args();
     let options = Options::parse(&args)?;
     let keys = options.keys.clone().map(|at| args.get(at));
@@ -61,7 +61,7 @@ pub async fn migrate(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
 
 /// Waits until no keys are in flight, or until the pause would be over. Used by CLIENT PAUSE, during which no key may
 /// be deleted.
-pub async fn await_transfers(call: &TaskCall, until_ms: u64) {
+pub(super) async fn await_transfers(call: &TaskCall, until_ms: u64) {
     while call
         .on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now_ms < until_ms)
         .await

@@ -29,7 +29,7 @@ const RESOLVER_TOKEN: u32 = 0;
 
 /// The target and settings that calls must agree on to share a link.
 #[derive(PartialEq, Eq)]
-pub struct Endpoint {
+pub(super) struct Endpoint {
     pub host: String,
     pub port: u16,
     pub uses_tls: bool,
@@ -38,7 +38,7 @@ pub struct Endpoint {
 }
 
 /// Exclusive use of a link.
-pub struct Lease {
+pub(super) struct Lease {
     socket: SocketId,
     /// The database that is selected on the target, if that is known.
     pub database: Option<i64>,
@@ -46,34 +46,34 @@ pub struct Lease {
 
 /// Commands in RESP, each of which is answered with OK or an error.
 #[derive(Default)]
-pub struct Pipeline {
+pub(super) struct Pipeline {
     bytes: Vec<u8>,
     count: usize,
 }
 
 impl Pipeline {
-    pub fn push(&mut self, words: &[&[u8]]) {
+    pub(super) fn push(&mut self, words: &[&[u8]]) {
         write_command(&mut self.bytes, words.len(), words.iter().copied());
         self.count += 1;
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 }
 
-pub struct Replies {
+pub(super) struct Replies {
     /// The outcomes in command order. After a failure, only those of the first commands.
     pub outcomes: Vec<Outcome>,
     pub failure: Option<Failure>,
 }
 
 #[derive(Clone, Copy)]
-pub enum Failure {
+pub(super) enum Failure {
     Connecting,
     Writing,
     Reading,
@@ -82,7 +82,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    pub fn error(self) -> Error {
+    pub(super) fn error(self) -> Error {
         Error::text(match self {
             Failure::Connecting => "IOERR error or timeout connecting to the client",
             Failure::Writing => "IOERR error or timeout writing to target instance",
@@ -116,7 +116,7 @@ struct InFlight {
     sender: Sender<Replies>,
 }
 
-pub struct MigratePool {
+pub(crate) struct MigratePool {
     /// Number of MIGRATE calls on this shard that have locked their keys.
     pub(super) transfers: usize,
     net: Links,
@@ -133,7 +133,7 @@ impl Default for MigratePool {
 
 impl MigratePool {
     /// Returns the number of cached and leased links.
-    pub fn open_links(&self) -> usize {
+    pub(crate) fn open_links(&self) -> usize {
         self.links.len()
     }
 
@@ -189,13 +189,13 @@ impl MigratePool {
 
     /// Returns whether an event belongs to one of these links.
     #[inline]
-    pub fn owns(&self, event: &Event<'_>) -> bool {
+    pub(crate) fn owns(&self, event: &Event<'_>) -> bool {
         !self.links.is_empty() && event.socket().is_some_and(|socket| self.links.contains_key(&socket))
     }
 
     /// Handles an event of a link or of the resolver.
     #[cold]
-    pub fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
+    pub(crate) fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
         let Some(event) = self.net.on_event(io, event) else { return };
         let Some((socket, link)) = event.socket().and_then(|id| Some((id, self.links.get_mut(&id)?))) else { return };
         link.active = Instant::now();
@@ -218,7 +218,7 @@ impl MigratePool {
     }
 
     /// Closes links that have timed out or were cached for too long.
-    pub fn close_timed_out_links(&mut self, io: &mut ShardIo) {
+    pub(crate) fn close_timed_out_links(&mut self, io: &mut ShardIo) {
         let now = Instant::now();
         self.net.check_timeouts(io, now);
         let mut overdue = Vec::new();

@@ -47,7 +47,7 @@ const STREAM_SOCKET: SocketId = SocketId { index: u32::MAX, generation: u32::MAX
 
 /// Why a primary cannot be followed any further.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FollowError {
+pub(crate) enum FollowError {
     Stream(StreamError),
     /// A command that this node does not know, or not with this number of arguments.
     Unknown(String),
@@ -83,7 +83,7 @@ impl std::fmt::Display for FollowError {
 impl FollowError {
     /// Whether writes of the replica's own clients can have caused it. They cannot if a command or one of its arguments
     /// is not understood.
-    pub fn may_depend_on_data(&self) -> bool {
+    pub(crate) fn may_depend_on_data(&self) -> bool {
         matches!(self, FollowError::Failed { error, .. } if replay::may_depend_on_data(error.as_bytes()))
     }
 }
@@ -97,7 +97,7 @@ impl From<StreamError> for FollowError {
 }
 
 /// A message to post to the shards.
-pub enum Ready {
+pub(crate) enum Ready {
     Batch(usize, Box<Batch>),
     /// For the virtual client.
     Apply(Vec<u8>),
@@ -114,7 +114,7 @@ struct Outstanding {
 
 /// Why [`Applier::take`] has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub(crate) enum Stop {
     /// All available units have been taken.
     Empty,
     /// Taking can resume when answers arrive.
@@ -148,7 +148,7 @@ enum Destination<S> {
     Nowhere,
 }
 
-pub struct Applier {
+pub(crate) struct Applier {
     commands: Arc<Commands>,
     /// The route of each command, by ID. `None` if the command is not allowed in a stream.
     routes: Vec<Option<Route>>,
@@ -186,7 +186,7 @@ pub struct Applier {
 }
 
 impl Applier {
-    pub fn new(commands: Arc<Commands>, slots: SlotMap) -> Applier {
+    pub(crate) fn new(commands: Arc<Commands>, slots: SlotMap) -> Applier {
         let routes = routes(&commands);
         Applier {
             commands,
@@ -213,31 +213,31 @@ impl Applier {
     }
 
     /// Returns the map from slots to shards.
-    pub fn slots(&self) -> &SlotMap {
+    pub(crate) fn slots(&self) -> &SlotMap {
         &self.slots
     }
 
     /// Replaces the slot map. No batch may be outstanding.
-    pub fn set_slots(&mut self, slots: SlotMap) {
+    pub(crate) fn set_slots(&mut self, slots: SlotMap) {
         debug_assert!(self.is_idle());
         self.open.resize_with(slots.shard_count(), || None);
         self.slots = slots;
     }
 
     /// Restarts at `offset`, as after a full resync. No batch may be outstanding.
-    pub fn begin_at(&mut self, offset: u64) {
+    pub(crate) fn begin_at(&mut self, offset: u64) {
         debug_assert!(self.is_idle());
         self.taken = offset;
         self.ack_at = None;
     }
 
     /// Drops a pending GETACK, because the link that requested it is gone.
-    pub fn forget_acknowledgement(&mut self) {
+    pub(crate) fn forget_acknowledgement(&mut self) {
         self.ack_at = None;
     }
 
     /// Returns the offset up to which everything is applied.
-    pub fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         match (self.alone, self.outstanding.front()) {
             (Alone::Runs { start }, _) => start,
             (Alone::No, Some(first)) => first.start,
@@ -246,12 +246,12 @@ impl Applier {
     }
 
     /// Whether everything that was taken is applied.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.outstanding.is_empty() && self.alone == Alone::No
     }
 
     /// Returns true, once, when the acknowledgement that the primary requested is due.
-    pub fn take_acknowledgement(&mut self) -> bool {
+    pub(crate) fn take_acknowledgement(&mut self) -> bool {
         let due = self.ack_at.is_some_and(|at| at <= self.applied());
         if due {
             self.ack_at = None;
@@ -262,7 +262,7 @@ impl Applier {
     // Taking units
 
     /// Takes as many units from the stream as possible, and flushes the open batches.
-    pub fn take(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
+    pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
         if self.is_paused {
             return Ok(Stop::Busy);
         }
@@ -479,7 +479,7 @@ impl Applier {
     // Answers
 
     /// Handles a shard's answers. Commands that wait for locks are answered in a later batch.
-    pub fn on_answers(&mut self, batch: Box<Batch>) {
+    pub(crate) fn on_answers(&mut self, batch: Box<Batch>) {
         let mut answers = 0;
         for (i, response) in batch.responses.iter().enumerate() {
             answers += u32::from(!response.deferred);
@@ -511,12 +511,12 @@ impl Applier {
     }
 
     /// Gradually frees the spare buffers left by a burst. Call it several times per second.
-    pub fn shrink_spares(&mut self) {
+    pub(crate) fn shrink_spares(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
     }
 
     /// Records that the virtual client has executed all its units.
-    pub fn applied_alone(&mut self) {
+    pub(crate) fn applied_alone(&mut self) {
         self.alone = Alone::No;
     }
 
@@ -530,7 +530,7 @@ impl Applier {
     }
 
     /// Notes that a command of the primary has failed.
-    pub fn failed(&mut self, message: &[u8], command: &str) {
+    pub(crate) fn failed(&mut self, message: &[u8], command: &str) {
         self.errors += 1;
         // A replica with its own memory limit (`replica-ignore-maxmemory no`) keeps only what fits.
         if !message.starts_with(b"OOM ") {
@@ -554,12 +554,12 @@ impl Applier {
 
     /// Takes the first failure since the last call. From that command on, the data differs from the primary's.
     #[inline]
-    pub fn take_failure(&mut self) -> Option<FollowError> {
+    pub(crate) fn take_failure(&mut self) -> Option<FollowError> {
         self.failure.take()
     }
 
     /// Logs the number of suppressed errors. Call it once per second.
-    pub fn report_errors(&mut self) {
+    pub(crate) fn report_errors(&mut self) {
         self.logged_errors = 0;
         let more = std::mem::take(&mut self.unlogged_errors);
         if more > 0 {
@@ -608,7 +608,7 @@ fn is_replicated(command: &Command) -> bool {
     }
 }
 
-pub fn origin(number: u32, database: u16) -> Origin {
+pub(crate) fn origin(number: u32, database: u16) -> Origin {
     Origin {
         socket: STREAM_SOCKET,
         sequence: number,

@@ -23,17 +23,17 @@ use crate::observe::replication::SyncRefusal;
 
 /// For this long after the replica was last in sync, a few keys on the primary count as writes since its restart.
 /// Later they may be all that matters, and the replica's data may be obsolete.
-pub const RECENT_MS: u64 = 300_000;
+pub(crate) const RECENT_MS: u64 = 300_000;
 /// A replica that has been in sync for this long without a Sentinel is no longer watched.
-pub const UNWATCHED_AFTER_MS: u64 = 60_000;
+pub(crate) const UNWATCHED_AFTER_MS: u64 = 60_000;
 /// How long a replica that starts from its files waits for Sentinels before it copies an empty primary. Sentinels
 /// reconnect every second.
-pub const SENTINEL_WAIT_MS: u64 = 5000;
+pub(crate) const SENTINEL_WAIT_MS: u64 = 5000;
 /// The pause between refused attempts doubles up to this, because each attempt costs the primary a snapshot.
-pub const MAX_PAUSE_MS: u64 = 60_000;
+pub(crate) const MAX_PAUSE_MS: u64 = 60_000;
 
 /// A full synchronisation that is about to begin.
-pub struct Offer<'a> {
+pub(crate) struct Offer<'a> {
     pub own: &'a Position,
     pub own_keys: u64,
     pub snapshot: &'a Position,
@@ -41,7 +41,7 @@ pub struct Offer<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// No objection so far. Final only when [`Guard::finish`] returns it.
     Proceed,
     /// Drop the snapshot and the connection, and connect again after the pause.
@@ -49,7 +49,7 @@ pub enum Verdict {
 }
 
 #[derive(Default)]
-pub struct Guard {
+pub(crate) struct Guard {
     /// A command has named the primary, and the replica has not been in sync since.
     is_ordered: bool,
     /// When Sentinels or a cluster last watched the node.
@@ -79,43 +79,43 @@ struct Refusal {
 
 impl Guard {
     /// Records that the node starts from files last written `age_ms` ago.
-    pub fn restored(&mut self, age_ms: u64, now_ms: u64) {
+    pub(crate) fn restored(&mut self, age_ms: u64, now_ms: u64) {
         self.recent_until_ms = (now_ms + RECENT_MS).saturating_sub(age_ms);
         self.is_restored = true;
     }
 
     /// Records the start of a new link.
-    pub fn follow(&mut self, now_ms: u64) {
+    pub(crate) fn follow(&mut self, now_ms: u64) {
         self.awaits_sentinels_until_ms = now_ms + SENTINEL_WAIT_MS;
     }
 
     /// Records that a command has named the primary, which is then copied whatever it holds. Returns whether that ends
     /// a refusal.
-    pub fn order(&mut self) -> bool {
+    pub(crate) fn order(&mut self) -> bool {
         self.is_ordered = true;
         self.inspection = None;
         self.refusal.take().is_some()
     }
 
     /// Records that Sentinels or a cluster currently watch the node.
-    pub fn watched(&mut self, now_ms: u64) {
+    pub(crate) fn watched(&mut self, now_ms: u64) {
         self.watched_ms = Some(now_ms);
     }
 
     /// Records that the replica is currently in sync with its primary.
-    pub fn in_sync(&mut self, now_ms: u64) {
+    pub(crate) fn in_sync(&mut self, now_ms: u64) {
         // Sentinels that vanish together with the primary may come back, so they are forgotten only here.
         let watched_ms = self.watched_ms.filter(|watched_ms| now_ms <= watched_ms + UNWATCHED_AFTER_MS);
         *self = Guard { watched_ms, recent_until_ms: now_ms + RECENT_MS, ..Guard::default() };
     }
 
-    pub fn refusal(&self, now_ms: u64) -> Option<SyncRefusal> {
+    pub(crate) fn refusal(&self, now_ms: u64) -> Option<SyncRefusal> {
         let fails_over = now_ms <= self.refusal.as_ref()?.fails_over_until_ms;
         Some(if fails_over { SyncRefusal::EmptyPrimary } else { SyncRefusal::Diverged })
     }
 
     /// Starts checking a snapshot. `offer` is `None` if either side has no history to compare.
-    pub fn begin(&mut self, offer: Option<Offer<'_>>, now_ms: u64) {
+    pub(crate) fn begin(&mut self, offer: Option<Offer<'_>>, now_ms: u64) {
         self.inspection = offer.and_then(|offer| self.inspect(&offer, now_ms));
         if self.inspection.is_none() {
             self.refusal = None;
@@ -146,21 +146,21 @@ impl Guard {
     }
 
     /// Takes the next bytes of the snapshot.
-    pub fn feed(&mut self, bytes: &[u8], now_ms: u64) -> Result<Verdict, LoadError> {
+    pub(crate) fn feed(&mut self, bytes: &[u8], now_ms: u64) -> Result<Verdict, LoadError> {
         let Some(inspection) = &mut self.inspection else { return Ok(Verdict::Proceed) };
         let keys = inspection.counter.count(bytes)?;
         Ok(if keys < inspection.enough_keys { Verdict::Proceed } else { self.judge(keys, now_ms) })
     }
 
     /// Returns the final verdict once the whole snapshot has arrived.
-    pub fn finish(&mut self, now_ms: u64) -> Result<Verdict, LoadError> {
+    pub(crate) fn finish(&mut self, now_ms: u64) -> Result<Verdict, LoadError> {
         let Some(inspection) = &mut self.inspection else { return Ok(Verdict::Proceed) };
         let keys = inspection.counter.finish()?.keys;
         Ok(self.judge(keys, now_ms))
     }
 
     /// Stops checking an abandoned snapshot.
-    pub fn cancel(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.inspection = None;
     }
 

@@ -22,14 +22,14 @@ use crate::observe::replication::LinkState;
 use crate::resp::write_command;
 
 /// The delay before the next attempt after a failure.
-pub const RETRY_MS: u64 = 1000;
+pub(crate) const RETRY_MS: u64 = 1000;
 /// The delay before requesting a snapshot after a refused stream. It is long because a full sync is expensive for the
 /// primary.
-pub const REFUSED_PAUSE_MS: u64 = 60_000;
+pub(crate) const REFUSED_PAUSE_MS: u64 = 60_000;
 /// The upper bound of the growing delay after a refused stream.
-pub const MAX_REFUSED_PAUSE_MS: u64 = 3_600_000;
+pub(crate) const MAX_REFUSED_PAUSE_MS: u64 = 3_600_000;
 /// The interval between acknowledgements, and between keepalive newlines while loading.
-pub const ACK_INTERVAL_MS: u64 = 1000;
+pub(crate) const ACK_INTERVAL_MS: u64 = 1000;
 /// The longest line that a primary may answer with. Redis's error lines are far shorter.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 /// Length of a replication ID.
@@ -40,7 +40,7 @@ const MAX_FIRST_OFFSET: u64 = 1 << 62;
 
 /// A position in a history of writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Position {
+pub(crate) struct Position {
     pub id: String,
     /// Bytes of the stream up to here.
     pub offset: u64,
@@ -48,7 +48,7 @@ pub struct Position {
 
 /// The settings that the link uses.
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub timeout_ms: u64,
     /// `masteruser` and `masterauth`.
     pub user: Vec<u8>,
@@ -63,7 +63,7 @@ pub struct Settings {
 
 /// An input to the link's state machine.
 #[derive(Debug)]
-pub enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// [`Action::Connect`] has succeeded.
     Connected,
     ConnectFailed(&'a str),
@@ -94,7 +94,7 @@ pub enum Event<'a> {
 
 /// An output of the link, for its driver to carry out.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     Connect,
     Send(Vec<u8>),
     /// Close the connection if it is open, and discard received data that is not applied.
@@ -152,7 +152,7 @@ enum State {
 }
 
 /// The link to one primary.
-pub struct Link {
+pub(crate) struct Link {
     pub host: String,
     pub port: u16,
     pub settings: Settings,
@@ -185,7 +185,7 @@ pub struct Link {
 
 impl Link {
     /// Creates a link that connects at the next tick.
-    pub fn new(host: String, port: u16, settings: Settings, resume: Option<Position>, now_ms: u64) -> Link {
+    pub(crate) fn new(host: String, port: u16, settings: Settings, resume: Option<Position>, now_ms: u64) -> Link {
         Link {
             host,
             port,
@@ -207,7 +207,7 @@ impl Link {
     }
 
     /// Returns the state that ROLE reports.
-    pub fn state(&self) -> LinkState {
+    pub(crate) fn state(&self) -> LinkState {
         match self.state {
             State::Waiting { .. } => LinkState::Connect,
             State::Connecting => LinkState::Connecting,
@@ -218,21 +218,21 @@ impl Link {
     }
 
     /// Whether received bytes must be passed as [`Event::Input`].
-    pub fn takes_input(&self) -> bool {
+    pub(crate) fn takes_input(&self) -> bool {
         matches!(self.state, State::Handshake(_) | State::Announcement | State::Payload(_))
     }
 
-    pub fn is_streaming(&self) -> bool {
+    pub(crate) fn is_streaming(&self) -> bool {
         matches!(self.state, State::Stream)
     }
 
-    pub fn last_io_ms(&self) -> u64 {
+    pub(crate) fn last_io_ms(&self) -> u64 {
         self.last_io_ms
     }
 
     /// Returns an incoming snapshot's size and the bytes received. The size is -1 before the announcement, and 0 if the
     /// announcement has none.
-    pub fn sync_progress(&self) -> Option<(i64, u64)> {
+    pub(crate) fn sync_progress(&self) -> Option<(i64, u64)> {
         let (size, received) = match &self.state {
             State::Announcement => return Some((-1, 0)),
             State::Payload(payload) => (payload.size, payload.received),
@@ -244,12 +244,12 @@ impl Link {
 
     /// Resets the timeout, because stream data has arrived or this node has not been reading.
     #[inline]
-    pub fn record_activity(&mut self, now_ms: u64) {
+    pub(crate) fn record_activity(&mut self, now_ms: u64) {
         self.last_io_ms = now_ms;
     }
 
     /// Handles one event. Returns the number of input bytes consumed.
-    pub fn handle(&mut self, event: Event<'_>, now_ms: u64, actions: &mut Vec<Action>) -> usize {
+    pub(crate) fn handle(&mut self, event: Event<'_>, now_ms: u64, actions: &mut Vec<Action>) -> usize {
         match event {
             Event::Connected if matches!(self.state, State::Connecting) => {
                 info!("Non blocking connect for SYNC fired the event.");
@@ -278,7 +278,7 @@ impl Link {
     }
 
     /// Cuts the pause before the next attempt short.
-    pub fn retry_now(&mut self, now_ms: u64) {
+    pub(crate) fn retry_now(&mut self, now_ms: u64) {
         if let State::Waiting { retry_ms } = &mut self.state {
             *retry_ms = now_ms;
         }

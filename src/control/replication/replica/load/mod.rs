@@ -32,7 +32,7 @@ const FRAMES_FIRST_BYTE: u8 = b'B';
 
 /// The replication stream position at which a snapshot was taken.
 #[derive(Clone, Debug)]
-pub struct SnapshotPosition {
+pub(crate) struct SnapshotPosition {
     pub id: String,
     pub offset: u64,
     /// The stream's selected database at that position.
@@ -41,7 +41,7 @@ pub struct SnapshotPosition {
 
 /// Why a snapshot cannot be loaded.
 #[derive(Debug, PartialEq, Eq)]
-pub enum LoadError {
+pub(crate) enum LoadError {
     /// The bytes are malformed.
     Damaged(Error),
     /// The snapshot has keys in a database that this node does not have.
@@ -83,7 +83,7 @@ struct Run {
 
 /// Facts about a complete snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub(crate) struct Summary {
     /// The selected database of the stream that follows the snapshot.
     pub stream_database: u16,
     pub keys: u64,
@@ -95,7 +95,7 @@ enum SnapshotReader {
     Frames(FrameReader),
 }
 
-pub struct Loader {
+pub(crate) struct Loader {
     form: SnapshotReader,
     max_string_bytes: u64,
     verify: bool,
@@ -127,7 +127,7 @@ pub struct Loader {
 
 impl Loader {
     /// With `verify` (`rdbchecksum`) an RDB stream's checksum has to be right.
-    pub fn new(slots: SlotMap, databases: u16, max_string_bytes: u64, verify: bool) -> Loader {
+    pub(crate) fn new(slots: SlotMap, databases: u16, max_string_bytes: u64, verify: bool) -> Loader {
         Loader {
             form: SnapshotReader::Unknown,
             max_string_bytes,
@@ -151,48 +151,48 @@ impl Loader {
     }
 
     /// A loader for [`Loader::count`].
-    pub fn for_counting() -> Loader {
+    pub(crate) fn for_counting() -> Loader {
         Loader { only_counts: true, ..Loader::new(SlotMap::even(1), u16::MAX, MAX_STRING_BYTES, false) }
     }
 
     /// Takes the next bytes of the snapshot and discards their records. Returns the number of keys so far.
-    pub fn count(&mut self, input: &[u8]) -> Result<u64, LoadError> {
+    pub(crate) fn count(&mut self, input: &[u8]) -> Result<u64, LoadError> {
         self.feed(input)?;
         self.ready.clear();
         Ok(self.summary.keys)
     }
 
     /// Returns the snapshot's stream position, if the file records one.
-    pub fn position(&self) -> Option<SnapshotPosition> {
+    pub(crate) fn position(&self) -> Option<SnapshotPosition> {
         let (id, offset) = self.replication_id.clone().zip(self.replication_offset)?;
         Some(SnapshotPosition { id, offset, db: self.summary.stream_database })
     }
 
     /// Replaces the slot map. Call it only before anything is fed.
-    pub fn set_slots(&mut self, slots: SlotMap) {
+    pub(crate) fn set_slots(&mut self, slots: SlotMap) {
         debug_assert_eq!(self.taken, 0);
         self.runs.resize_with(slots.shard_count(), Run::default);
         self.slots = slots;
     }
 
     /// Whether feeding must pause until the shards have loaded more.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.in_flight >= IN_FLIGHT_BYTES
     }
 
     /// Whether the shards have loaded everything that was posted.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.in_flight == 0
     }
 
     /// Records that a shard has loaded a parcel of `bytes` bytes.
-    pub fn on_parcel_loaded(&mut self, bytes: usize) {
+    pub(crate) fn on_parcel_loaded(&mut self, bytes: usize) {
         debug_assert!(bytes <= self.in_flight);
         self.in_flight = self.in_flight.saturating_sub(bytes);
     }
 
     /// Takes the next bytes of the snapshot. After an error nothing may be fed any more.
-    pub fn feed(&mut self, input: &[u8]) -> Result<(), LoadError> {
+    pub(crate) fn feed(&mut self, input: &[u8]) -> Result<(), LoadError> {
         let Some(first) = input.first() else { return Ok(()) };
         if matches!(self.form, SnapshotReader::Unknown) {
             self.form = if *first == FRAMES_FIRST_BYTE {
@@ -216,7 +216,7 @@ impl Loader {
     }
 
     /// Ends the input, validates the snapshot's end, and flushes the remaining records.
-    pub fn finish(&mut self) -> Result<Summary, LoadError> {
+    pub(crate) fn finish(&mut self) -> Result<Summary, LoadError> {
         // Move the reader out of `self`, because its items borrow from it.
         let mut form = std::mem::replace(&mut self.form, SnapshotReader::Unknown);
         match &mut form {
@@ -236,7 +236,7 @@ impl Loader {
     }
 
     /// Queues all buffered records for the shards.
-    pub fn flush(&mut self) -> Summary {
+    pub(crate) fn flush(&mut self) -> Summary {
         for shard in 0..self.runs.len() {
             self.dispatch(shard);
         }
