@@ -63,7 +63,8 @@ impl ClientTable {
 
     /// Finishes a command that replied from a task or a transaction: releases the pushes that were held for its reply,
     /// and ends CLIENT CACHING.
-    pub(crate) fn after_delayed_reply(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
+    #[cold]
+    fn after_delayed_reply(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
         if let Some(held) = client.output.held.take() {
             self.ensure_output_buffer(client);
             client.output.ready.append(&held);
