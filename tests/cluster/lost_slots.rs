@@ -2,8 +2,8 @@
 
 use crate::common::{Conn, Kind, Reply, info_number, slot_of, wait_until};
 use crate::failover::wait_for_promotion;
-use crate::migration::{restart, tagged_keys};
-use crate::support::{Cluster, line_of};
+use crate::migration::{await_state, restart, tagged_keys};
+use crate::support::{Cluster, cluster_info, line_of, start_node};
 
 /// More keys than one removal step handles.
 const KEYS: usize = 5000;
@@ -189,6 +189,30 @@ fn a_replica_that_missed_the_end_of_a_removal_keeps_later_imports() {
     wait_until("the replica has resynchronised", || replica.info().link_up() && tagged_keys(replica) == 1);
     assert_eq!(info_number(&mut conn, "sync_full"), 2);
     promote_and_expect_only(&cluster, "CLUSTER FAILOVER", "b");
+}
+
+#[test]
+fn a_restarted_replica_ignores_an_unfinished_import_in_its_append_only_file() {
+    let start = |directives: &[(&str, &str)]| start_node(Kind::Basalt(1), directives);
+    let target = start(&[("save", "3600 1"), ("cluster-failover-on-sigterm", "no")]);
+    let mut cluster = Cluster::of(vec![target, start(&[]), start(&[("appendonly", "yes")])], 2);
+    let (key, mut source) = (cluster.key_of(1), cluster.nodes[1].conn());
+    let slot = slot_of(key.as_bytes());
+    source.ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    source.ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.ids[0]));
+    await_state(&cluster.nodes[1], "waiting-to-pause");
+    // A snapshot does not record the import, so the restarted target never logs its end.
+    cluster.nodes[0].stop();
+    restart(&mut cluster.nodes[0]);
+    wait_until("the target serves", || cluster_info(&cluster.nodes[0], "cluster_state") == "ok");
+    import_key(&cluster, &key);
+    cluster.nodes[0].conn().ok(&format!("CLUSTER SETSLOT {slot} STABLE"));
+    cluster.nodes[2].stop();
+    restart(&mut cluster.nodes[2]);
+    let replica = &cluster.nodes[2];
+    wait_until("the link is up", || replica.info().link_up());
+    wait_until("the replica does not hide the key", || replica.conn().cmd("DBSIZE") == Reply::Int(1));
+    promote_and_expect_only(&cluster, "CLUSTER FAILOVER TAKEOVER", &key);
 }
 
 #[test]

@@ -392,7 +392,12 @@ fn check_config(config: &Config) -> Result<(), &'static str> {
 impl ControlExecutor {
     /// Called once the data is loaded. The bus starts as soon as the shards have reported which slots have keys.
     pub(super) fn join_cluster(&mut self, io: &mut ShardIo) {
-        self.migrations.forget_inherited_removals(&mut self.replica);
+        if self.roles.is_replica(&self.replica) {
+            // The append-only file lacks the end of an import that a restart of the primary interrupted.
+            self.migrations.forget_inherited(&mut self.replica);
+        } else {
+            self.migrations.forget_inherited_removals(&mut self.replica);
+        }
         if self.cluster.is_some() {
             order_all(io, || Order::FindUsedSlots);
         }

@@ -31,7 +31,7 @@ impl Migrations {
         self.inherited.take_removals();
     }
 
-    /// Forgets the primary's imports and removals, after a full sync or a change of the replication ID.
+    /// Forgets the primary's imports and removals, after a restart, a full sync or a change of the replication ID.
     pub(crate) fn forget_inherited(&mut self, replica: &mut ReplicaSide) {
         self.forget_inherited_removals(replica);
         self.inherited.forget_imports();
