@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Unix time in milliseconds.
+#[inline]
 pub fn unix_ms() -> u64 {
     unix_us() / 1000
 }

@@ -76,6 +76,7 @@ impl Keyspace {
     }
 
     /// Releases one alias of a key. After the last release, the entry can be modified and removed again.
+    #[inline]
     pub fn end_lending(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
         let Some(aliases) = self.lent.get_mut(&(db, hash.hash)) else { return };
         *aliases -= 1;

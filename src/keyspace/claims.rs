@@ -29,12 +29,14 @@ struct Claim {
 pub(super) struct Claims(HashMap<KeyId, Claim>);
 
 impl Claims {
+    #[inline]
     pub(super) fn add(&mut self, db: usize, hash: KeyHash, changes: bool) {
         let claim = self.0.entry((db, hash.hash)).or_default();
         claim.holders += 1;
         claim.changes |= changes;
     }
 
+    #[inline]
     pub(super) fn remove(&mut self, db: usize, hash: KeyHash) {
         let name = (db, hash.hash);
         if let Some(claim) = self.0.get_mut(&name) {
@@ -45,6 +47,7 @@ impl Claims {
         }
     }
 
+    #[inline]
     pub(super) fn has(&self, db: usize, hash: KeyHash) -> bool {
         self.0.contains_key(&(db, hash.hash))
     }

@@ -110,6 +110,7 @@ impl Keyspace {
     }
 
     /// Returns a view of one database at the time `now_ms` (Unix milliseconds).
+    #[inline]
     pub fn view<'a>(&'a mut self, db: usize, now_ms: u64, policy: &'a Policy) -> KeyView<'a> {
         KeyView::new(self, db, now_ms, policy)
     }

@@ -109,6 +109,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns argument `i`, if it exists.
+    #[inline]
     pub fn opt(&self, i: usize) -> Option<&'a [u8]> {
         (i < self.len()).then(|| self.get(i))
     }

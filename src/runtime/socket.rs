@@ -162,6 +162,7 @@ impl Socket {
 
     /// Starts sending `out`, which the socket owns until [`Socket::sent`] returns it. With `quiet`, the completion is
     /// not urgent.
+    #[inline]
     pub(super) fn send(&mut self, out: Out, quiet: bool) {
         debug_assert!(!out.is_empty());
         // A second send would free the previous send's bytes while the kernel reads them.

@@ -383,6 +383,7 @@ impl Client {
     }
 
     /// Returns the size of all pending output, in bytes.
+    #[inline]
     pub(crate) fn output_bytes(&self) -> usize {
         let deferred = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());

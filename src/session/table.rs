@@ -197,6 +197,7 @@ impl ClientTable {
 
     /// Keeps a buffer for reuse. A buffer that grew because of eviction is dropped instead, because it would then count
     /// against `maxmemory`.
+    #[inline]
     pub(crate) fn recycle(&mut self, mut buffer: Out) {
         let is_wanted = self.spare_outputs.len() < SPARE_BUFFERS && buffer.uncounted.is_empty();
         if is_wanted && buffer.buf.capacity() <= KEEP_BUFFER_BYTES {

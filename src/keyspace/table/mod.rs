@@ -325,6 +325,7 @@ impl Table {
     }
 
     /// Replaces the value and expiry of the entry at `place`.
+    #[inline]
     pub(super) fn assign(&mut self, place: EntryPlace, value: NewStr<'_>, expire_at_ms: Option<u64>) {
         let old = self.entry(place).expire_at_ms();
         self.entry_mut(place).assign(value, expire_at_ms);

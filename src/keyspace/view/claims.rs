@@ -30,6 +30,7 @@ impl KeyView<'_> {
     }
 
     /// Selects the keyspace for a key that may belong to another shard.
+    #[inline]
     pub(super) fn find_home(&mut self, hash: KeyHash, key: &[u8]) {
         self.home = self.home_of(hash);
         if self.home == Home::Strays && !self.space.is_stray(self.db, hash) {

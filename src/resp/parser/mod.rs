@@ -189,6 +189,7 @@ impl Parser {
     }
 
     /// Returns the arguments of the command that `parse` just found in `input`.
+    #[inline]
     pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         debug_assert_eq!(self.stage, Stage::Done);
         if self.in_scratch {
@@ -201,6 +202,7 @@ impl Parser {
     }
 
     /// Prepares for the next command. Keeps the capacity that ordinary commands need.
+    #[inline]
     pub fn reset(&mut self) {
         self.stage = Stage::Start;
         self.pos = 0;

@@ -499,6 +499,7 @@ impl Driver for Epoll {
         self.wait(rests.chain(limit).min())
     }
 
+    #[inline]
     fn next(&mut self, open: &mut SocketTable, buffers: &mut Buffers) -> Option<Completed> {
         let Buffers::Single(buffer) = buffers else { return None };
         if let Some((place, left)) = self.accepting {

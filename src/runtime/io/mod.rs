@@ -538,6 +538,7 @@ impl<M> Io<M> {
 
     /// Submits the output that must not wait for a sleep. Returns whether work is already pending, in which case the
     /// executor must not sleep.
+    #[inline]
     pub(super) fn hand_over(&mut self) -> bool {
         let has_pending = !self.pending.is_empty() || !self.handshakes.is_empty();
         ask!(&mut self.kernel, driver => {
@@ -546,6 +547,7 @@ impl<M> Io<M> {
         })
     }
 
+    #[inline]
     pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
         ask!(&mut self.kernel, driver => {
             driver.enter(&mut self.open, wait)?;

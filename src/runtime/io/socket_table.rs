@@ -60,6 +60,7 @@ impl SocketTable {
         SocketId { index, generation: 0 }
     }
 
+    #[inline]
     pub(super) fn socket(&mut self, id: SocketId) -> Option<&mut Socket> {
         self.sockets.get_mut(id.index as usize).filter(|socket| socket.generation == id.generation)
     }

@@ -493,6 +493,7 @@ impl Driver for Uring {
         Ok(())
     }
 
+    #[inline]
     fn next(&mut self, open: &mut SocketTable, _: &mut Buffers) -> Option<Completed> {
         self.left = self.left.checked_sub(1)?;
         let completion = self.early.pop_front().or_else(|| self.ring.next())?;

@@ -251,6 +251,7 @@ impl<M> Mailboxes<M> {
     }
 
     /// Queues a message. It is sent at the end of the tick.
+    #[inline]
     pub(super) fn post(&mut self, to: ExecutorId, message: M) {
         debug_assert_ne!(to, self.id, "a message to oneself is a function call");
         self.links[position(to)].outbox.push_back(message);
@@ -325,6 +326,7 @@ impl<M> Mailboxes<M> {
     }
 
     /// Returns the number of messages waiting from `from`.
+    #[inline]
     pub(super) fn waiting_from(&self, from: ExecutorId) -> usize {
         self.link(from).waiting()
     }
@@ -356,6 +358,7 @@ impl<M> Mailboxes<M> {
 
     /// Sets the park flag before a sleep. Returns false if a message has arrived, in which case the executor must not
     /// sleep.
+    #[inline]
     pub(super) fn park(&self) -> bool {
         self.own().parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);

@@ -74,6 +74,7 @@ impl Shard {
 
 /// Decides what a client's socket receives next: nothing while the client is stalled, the rest of a large value
 /// directly into its buffer, or ordinary input.
+#[inline]
 fn regulate_input(
     config: &Config,
     clients: &mut ClientTable,

@@ -48,6 +48,7 @@ pub(crate) struct Lookahead {
 
 impl Lookahead {
     /// Parses complete commands from the front of `bytes`, and prefetches the keys that this shard owns.
+    #[inline]
     pub(super) fn read(
         &mut self,
         env: &Env,
@@ -87,6 +88,7 @@ impl Lookahead {
     }
 
     /// Returns the arguments of a command parsed from `bytes`, and its precomputed facts.
+    #[inline]
     pub(crate) fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> (Args<'a>, Known) {
         let ahead = &self.commands[index];
         (ahead.parser.args(&bytes[ahead.start..]), ahead.known)
@@ -98,6 +100,7 @@ impl Lookahead {
     }
 
     /// Discards the parsed commands.
+    #[inline]
     pub(crate) fn clear(&mut self) {
         for ahead in &mut self.commands[..self.count] {
             ahead.parser.reset();

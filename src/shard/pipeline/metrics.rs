@@ -151,6 +151,7 @@ impl Metrics {
         self.tick_began = clock::ticks();
     }
 
+    #[inline]
     pub(crate) fn end_tick(&mut self) {
         self.stats.counters.ticks += 1;
         self.stats.counters.tick_nanos += self.nanoseconds_since(self.tick_began);

@@ -213,6 +213,7 @@ fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, eno
     }
 }
 
+#[inline]
 fn request_limits(config: &Config, client: &Client) -> Limits {
     Limits {
         // Accept any length that the primary has accepted.

@@ -181,6 +181,7 @@ impl Coordinator {
     }
 
     /// Returns the lowest-numbered participant that has not granted its locks.
+    #[inline]
     fn first_missing(&self) -> Option<usize> {
         self.participants.iter().find(|shard| !self.granted.contains(*shard))
     }
