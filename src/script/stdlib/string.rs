@@ -93,7 +93,7 @@ unsafe extern "C-unwind" fn next_match(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn gsub(l: State) -> c_int {
-    // SAFETY: the three strings are arguments. The buffer's slot is below the value of `look_up`, which is copied
+    // SAFETY: the three values are arguments. The buffer's slot is below the value of `look_up`, which is copied
     // before it is popped.
     unsafe {
         let text = check_bytes(l, 1);

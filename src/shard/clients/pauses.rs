@@ -66,7 +66,7 @@ impl Pauses {
     /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
     /// a replica.
     pub(crate) fn is_data_frozen(&self, transactions: &Transactions) -> bool {
-        self.is_paused() || transactions.locks().is_shard_exclusive()
+        self.is_paused() || transactions.lock_table().is_shard_exclusive()
     }
 
     /// Returns whether a client's command must wait for a pause to end.

@@ -225,7 +225,7 @@ impl Shard {
             return self.expire_own(io, now_ms, entries);
         }
         // Expire keys as a reader would: under shared locks, but not where the lock holder may have written.
-        let locks = self.transactions.locks();
+        let locks = self.transactions.lock_table();
         let progress = self.data.keyspace.expire_some(now_ms, entries, |hash| {
             locks.is_free(lock_key(hash), Mode::Shared) && !self.data.importing.contains(hash.slot)
         });

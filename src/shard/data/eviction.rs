@@ -219,7 +219,7 @@ impl Evictor<'_> {
             return 0;
         }
         let enough = eviction_share(self.env, entries);
-        let (locks, mut evicted) = (self.transactions.locks(), 0);
+        let (locks, mut evicted) = (self.transactions.lock_table(), 0);
         while evicted < enough && is_above_limit(self.env, *self.gates) {
             let is_evictable =
                 |hash| locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);

@@ -118,7 +118,7 @@ impl Shard {
     pub(super) fn expire_own(&mut self, io: &mut ShardIo, now_ms: u64, most: usize) -> bool {
         for _ in 0..most {
             let Some((at_ms, name)) = self.data.own_expiries.first_due(now_ms) else { return false };
-            if !self.transactions.locks().is_free(lock_key(name.key_hash()), Mode::Exclusive) {
+            if !self.transactions.lock_table().is_free(lock_key(name.key_hash()), Mode::Exclusive) {
                 return false;
             }
             self.data.own_expiries.note(name, None);

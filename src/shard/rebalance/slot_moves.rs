@@ -149,7 +149,7 @@ impl Shard {
         if self.pauses.is_paused() || !kept_commands_stay {
             return Some(Obstacle::Clients);
         }
-        let is_idle = self.transactions.locks().len() == usize::from(holder.is_some())
+        let is_idle = self.transactions.lock_table().len() == usize::from(holder.is_some())
             && self.transactions.is_idle_except(usize::from(holder == Some(self.env.id)))
             && self.batches.is_idle()
             && self.scripts.is_idle()

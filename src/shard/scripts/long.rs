@@ -93,7 +93,7 @@ impl LongScripts {
 
 /// Fails with BUSY if a busy script holds locks. For commands such as SAVE, which need the whole node and cannot be
 /// refused later.
-pub(crate) fn check_no_busy_script(env: &Env) -> Outcome {
+pub(crate) fn check_no_busy_locks(env: &Env) -> Outcome {
     if env.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
 }
 

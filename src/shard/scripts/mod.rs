@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) use invocation::is_script;
-pub(super) use long::{LongScripts, check_no_busy_script};
+pub(super) use long::{LongScripts, check_no_busy_locks};
 pub(super) use suspended::Job;
 
 use super::mesh::backpressure;

@@ -102,7 +102,7 @@ impl Scripts {
         Box::new(Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false })
     }
 
-    /// Clears a script's long-running state when an attempt ends.
+    /// Marks a script as not running when an attempt ends, and withdraws it from the node's long scripts.
     fn end_attempt(&mut self, env: &Env, job: &mut Job) {
         self.pending[job.status].running_since = None;
         if std::mem::take(&mut job.busy_locks) > 0 {

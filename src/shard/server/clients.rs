@@ -18,7 +18,7 @@ use crate::session::table::ClientTable;
 use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
 use crate::shard::scripts::admin::await_writing_scripts;
-use crate::shard::scripts::check_no_busy_script;
+use crate::shard::scripts::check_no_busy_locks;
 use crate::shard::{Env, Pause, Shard, ShardIo};
 
 impl Shard {
@@ -208,7 +208,7 @@ async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = PauseRequest::parse(&call.args(), now_ms as i64)?;
     if request.until_ms > 0 {
         let pause = Pause { until_ms: request.until_ms as u64, writes_only: request.mode == PauseMode::Write };
-        call.here(|shard, _| check_no_busy_script(&shard.env))?;
+        call.here(|shard, _| check_no_busy_locks(&shard.env))?;
         call.on_all(|shard, _| {
             shard.pauses.begin_pending();
             shard.apply_holds();

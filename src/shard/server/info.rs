@@ -131,7 +131,7 @@ impl Shard {
             stats,
             databases: Vec::new(),
             overhead: Vec::new(),
-            locks: self.transactions.locks().len(),
+            locks: self.transactions.lock_table().len(),
             watched_keys: self.transactions.watches().len(),
             cpu_us: sys::thread_cpu_time().map_or(0, |time| time.as_micros() as u64),
             balance: self.coordinator.balance_info().clone(),

@@ -48,7 +48,7 @@ use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::shard::mesh::tasks::TaskCall;
-use crate::shard::scripts::check_no_busy_script;
+use crate::shard::scripts::check_no_busy_locks;
 
 impl Shard {
     /// Runs a server command, or starts its task.
@@ -77,7 +77,7 @@ impl Shard {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }
         if matches!(server, Server::Save | Server::ReplicaOf | Server::Failover)
-            && let Err(error) = check_no_busy_script(&self.env)
+            && let Err(error) = check_no_busy_locks(&self.env)
         {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }

@@ -12,7 +12,7 @@ use crate::commands::Error;
 use crate::resp::Out;
 use crate::shard::control::{ControlRequest, Shutdown};
 use crate::shard::mesh::tasks::{TaskCall, ask_control};
-use crate::shard::scripts::check_no_busy_script;
+use crate::shard::scripts::check_no_busy_locks;
 use crate::shard::{Message, Shard, ShardIo};
 
 pub(super) async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
@@ -30,7 +30,7 @@ pub(super) async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
         };
     }
     if !has("nosave") {
-        call.here(|shard, _| check_no_busy_script(&shard.env))?;
+        call.here(|shard, _| check_no_busy_locks(&shard.env))?;
     }
     warn!("User requested shutdown...");
     let saves = has("save").then_some(true).or(has("nosave").then_some(false));

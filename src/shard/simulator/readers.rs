@@ -17,7 +17,7 @@ fn all_readers_on_a_shard_are_served_in_one_visit() {
     readers.iter().for_each(|reader| world.send(*reader, &format!("XREAD BLOCK 0 STREAMS {stream} $")));
     world.settle();
     world.send(world.connect(0), &format!("XADD {stream} 1-1 f v"));
-    let is_locked = |world: &World| world.with(0, |shard, _| !shard.transactions.locks().is_idle());
+    let is_locked = |world: &World| world.with(0, |shard, _| !shard.transactions.lock_table().is_idle());
     let mut round_trips = 0;
     while is_locked(&world) {
         world.tick(1, || usize::MAX);

@@ -409,7 +409,7 @@ fn whole_node_transactions_resume_one_at_a_time_after_a_pause() {
     for core in [0, 1].repeat(200) {
         world.tick(core, || usize::MAX);
         world.run_tasks(core);
-        assert!(world.with(core, |shard, _| shard.transactions.locks().waiting()) <= 1);
+        assert!(world.with(core, |shard, _| shard.transactions.lock_table().waiting()) <= 1);
     }
     for writer in writers.iter().filter(|writer| **writer != writers[7]) {
         assert!(world.replies(*writer).ends_with("*2 +OK :2 "));
@@ -436,7 +436,7 @@ fn a_stream_is_offered_only_to_readers_with_new_entries() {
         world.tick(core, || usize::MAX);
     }
     assert!(
-        world.with(0, |shard, _| shard.transactions.locks().is_idle()),
+        world.with(0, |shard, _| shard.transactions.lock_table().is_idle()),
         "the stream was also offered to another client"
     );
     assert!(world.replies(consumers[0]).contains("$3 5-0"));

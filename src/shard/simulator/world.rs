@@ -359,10 +359,10 @@ impl World {
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| {
                 assert!(
-                    shard.transactions.locks().is_idle(),
+                    shard.transactions.lock_table().is_idle(),
                     "shard {core}: {} locks, {} waiting",
-                    shard.transactions.locks().len(),
-                    shard.transactions.locks().waiting()
+                    shard.transactions.lock_table().len(),
+                    shard.transactions.lock_table().waiting()
                 );
                 assert!(shard.transactions.is_idle_except(0), "shard {core}: leftover transactions or reserved keys");
             });

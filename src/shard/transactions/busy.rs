@@ -42,7 +42,7 @@ impl Shard {
     #[cold]
     pub(super) fn refuse_waiters(&mut self, io: &mut ShardIo) {
         self.transactions.locks.prune_busy();
-        if self.transactions.locks().waiting() == 0 && !self.transactions.whole_node.has_waiting() {
+        if self.transactions.lock_table().waiting() == 0 && !self.transactions.whole_node.has_waiting() {
             return;
         }
         for (busy, kind) in self.transactions.locks.busy() {

@@ -67,7 +67,7 @@ pub(super) struct Transactions {
 impl Transactions {
     /// Returns the lock table, for queries.
     #[inline]
-    pub(super) fn locks(&self) -> &LockTable<Waiter> {
+    pub(super) fn lock_table(&self) -> &LockTable<Waiter> {
         self.locks.table()
     }
 

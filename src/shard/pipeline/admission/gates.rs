@@ -58,7 +58,7 @@ impl Shard {
             paused: self.pauses.is_paused(),
             memory_limit: enforces_maxmemory(&self.env),
             full: self.gates.full,
-            locks: !self.transactions.locks().is_idle(),
+            locks: !self.transactions.lock_table().is_idle(),
             guarded: self.env.is_guarded(),
             log_backpressure: self.gates.log_backpressure,
             moving: self.slot_moves.is_on(),
