@@ -311,7 +311,7 @@ fn is_current_dir(config: &Config, dir: &str) -> bool {
     let names: PathBuf = dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
     let leads_here = config.start_dir.join(&dir).canonicalize().is_ok_and(|path| path == config.dir);
     if config.dir.join(&dir).exists() {
-        // `..` exists everywhere, and would climb one level per restart.
+        // A path of only `..` exists everywhere. Applying it again would move `dir` up one level at every restart.
         return leads_here && names.as_os_str().is_empty();
     }
     dir.is_relative() && (leads_here || config.dir.ends_with(names))

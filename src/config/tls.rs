@@ -1,4 +1,5 @@
-//! Settings derived from the `tls-*` directives. `shard/configuration.rs` reloads certificate files when they change.
+//! Settings derived from the `tls-*` directives. `shard/server/reconfigure.rs` reloads certificate files when they
+//! change.
 
 use super::directives::Config;
 use super::fields::TlsAuthClients;
@@ -80,8 +81,8 @@ impl Config {
         [("tcp", self.port), ("tls", self.tls_port)].into_iter().filter(|(_, port)| *port != 0)
     }
 
-    /// Returns whether the core endpoints use TLS. They do if `tls-port` is the only port, and then switch to plaintext
-    /// only when `port` is enabled.
+    /// Returns whether the per-shard ports (`core-endpoints`) use TLS. They do with `tls-cluster`, or while `port` is 0
+    /// and TLS is or was configured. In the latter case they switch to plaintext only when `port` is enabled.
     pub fn has_tls_core_endpoints(&self) -> bool {
         let knows_tls = self.tls_port != 0 || !self.tls_cert_file.is_empty() || self.had_tls_core_endpoints;
         self.tls_cluster || (self.port == 0 && knows_tls)

@@ -24,7 +24,8 @@ pub(super) struct CutRequest {
     pub logs: bool,
 }
 
-/// The position of a snapshot's cut, and metadata about the data set at that point.
+/// The position of a snapshot's cut (the logical moment that it captures), and metadata about the data set at that
+/// point.
 pub(super) struct Cut {
     pub at: CutAt,
     pub header: SnapshotHeader,

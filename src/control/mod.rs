@@ -127,7 +127,7 @@ impl ControlExecutor {
         let restores = found.has_data();
         executor.start_from_files(io, found);
         if let Some(target) = executor.env.config.replicaof.clone().filter(|_| !restores) {
-            // The shards start in that role too.
+            // The shards already start as replicas, so only the control executor has to take the role.
             executor.change_role(io, Some(target), 0);
         }
         if !restores {

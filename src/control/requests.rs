@@ -31,7 +31,7 @@ impl ControlExecutor {
                 self.run_primary_actions(io);
                 let kills_upstream = self.replica.is_among(&clients);
                 if kills_upstream {
-                    // The link reconnects.
+                    // Only the connection ends: the link to the primary then reconnects.
                     self.drive_link(io, LinkEvent::Ended(Some("killed by a client")));
                 }
                 answer.send(io, replicas + usize::from(kills_upstream));

@@ -32,7 +32,8 @@ pub(crate) struct Origin {
     pub tracks: bool,
     /// Whether the command comes from this node's primary.
     pub from_primary: bool,
-    /// Whether the client is heavy, so that commands of light clients may overtake this one.
+    /// Whether the client is heavy (it sends long bursts, see `usage.rs`), so that commands of light clients may
+    /// overtake this one.
     pub heavy: bool,
     pub routing: Routing,
 }

@@ -77,7 +77,7 @@ impl PauseReason {
     pub(crate) const STREAM: PauseReason = PauseReason(1 << 12);
     /// The connection is about to move to another shard.
     pub(crate) const MOVING: PauseReason = PauseReason(1 << 13);
-    /// The client is heavy and is waiting for a time slice.
+    /// The client is heavy (it sends long bursts) and is waiting for a time slice.
     pub(crate) const SLICE: PauseReason = PauseReason(1 << 14);
     /// A command is in progress and has not replied yet.
     pub(crate) const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
@@ -174,7 +174,7 @@ pub(crate) enum HeldBackOn {
     #[default]
     Nowhere,
     Everywhere,
-    /// All shards except this one, which owes the reply at the head of the queue.
+    /// Every shard except the given one, which owes the reply at the head of the queue and must keep running.
     NotOn(ExecutorId),
 }
 

@@ -116,8 +116,8 @@ impl<Id: Copy> Plan<Id> {
     fn follow_keys(&mut self, candidates: &mut Vec<Candidate<Id>>) {
         self.move_candidates(candidates, |plan, candidate| {
             let home = candidate.home.filter(|home| *home != plan.own && *home < plan.shards.len())?;
-            // In this case the home shard's load is mostly this connection's commands, and moving removes the
-            // cross-shard hops.
+            // If the home shard has no connections and its load is mostly this connection's commands, the move cannot
+            // overload it and saves the cross-shard hops.
             let is_main_user = plan.shards[home].connections == 0 && candidate.load >= plan.shards[home].busy;
             (candidate.is_settled && (is_main_user || plan.has_room(home, candidate.load))).then_some(home)
         });

@@ -23,9 +23,9 @@ pub const LIGHT_CLIENTS_SEEN_MS: u64 = 100;
 pub const GATHER_HEAVY_CLIENTS: usize = 4;
 /// Time that one heavy client may run in consecutive slices before it moves to the back of the run queue.
 pub const HEAVY_TURN_NS: u64 = 1_000_000;
-/// Maximum batches from other shards that wait for a slice; those of disconnected clients have no other bound. Beyond
-/// it, one batch runs for each that arrives. Batches queued after a light or split batch instead wait for their shard
-/// to receive its answers ([`MAX_ANSWERS_IN_FLIGHT`]).
+/// Maximum batches from other shards that wait for a time slice. Nothing else bounds the batches of disconnected
+/// clients. Beyond this limit, one batch runs for each that arrives. The limit does not apply to batches queued after a
+/// light or split batch: they wait until their sender has received its answers ([`MAX_ANSWERS_IN_FLIGHT`]).
 pub const HEAVY_BATCHES_WAITING: usize = 1024;
 
 /// Commands per batch to another shard. A full batch is sent before the end of the tick.
@@ -62,8 +62,8 @@ pub const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 /// Number of blocked clients checked for a hang-up per housekeeping round.
 pub const HANG_UP_CHECKS_PER_ROUND: usize = 256;
 
-/// Blocked readers served per visit of a stream, in addition to the first. This occupies their shard for some
-/// milliseconds.
+/// Maximum blocked readers, in addition to the first, that are served each time a stream's key is lent to their shard.
+/// Serving them occupies that shard for some milliseconds.
 pub const READERS_PER_VISIT: usize = 1024;
 
 /// Number of commands whose keys are fetched from other shards together, in a block that has locked everything.
@@ -158,7 +158,8 @@ pub const MOVE_COOLDOWN_MS: u64 = 1000;
 pub const CLIENTS_WEIGHED_PER_ROUND: usize = 4096;
 /// Interval at which a query over all clients checks whether those in transit have arrived.
 pub const TRANSIT_POLL: Duration = Duration::from_micros(100);
-/// Command time between two samples of slot heat and client affinity.
+/// Command time between two samples of slot heat (time spent per slot) and client affinity (which shard owns a client's
+/// keys).
 pub const SAMPLE_PERIOD_US: u32 = 40;
 /// Maximum sample periods that one sample represents: one second.
 pub const MAX_PERIODS_PER_SAMPLE: u32 = 25_000;

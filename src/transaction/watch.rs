@@ -1,8 +1,8 @@
 //! WATCH: the versions of watched keys, kept on the shard that owns them.
 //!
-//! A client stores a key's version when it starts watching, and EXEC (`multi.rs`) compares the versions while holding
-//! the keys' locks. Versions come from one counter per shard, so a key that is unwatched and watched again never
-//! repeats an old version.
+//! A client stores a key's version when it starts watching, and EXEC (`shard/transactions/multi.rs`) compares the
+//! versions while holding the keys' locks. Versions come from one counter per shard, so a key that is unwatched and
+//! watched again never repeats an old version.
 
 use std::ops::Range;
 

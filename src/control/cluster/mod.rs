@@ -219,7 +219,8 @@ impl ClusterSide {
         let request = Request { name, args: args.args(), viewer, has_keys, from_primary, unsent_bytes };
         let reply = build_reply(proto, |out| self.machine.command(&request, now_ms, out));
         let awaits_disk = self.note_changes() && !from_primary;
-        // A role change needs all locks and the end of the primary's stream, so such callers cannot wait for it.
+        // A role change needs all locks and the end of the primary's stream. A caller that holds locks, or is that
+        // stream, would deadlock if its reply waited for the change.
         let awaits_role = !holds_locks && !from_primary && primary != self.machine.primary_address();
         self.replies.push(HeldReply { answer, reply, awaits_disk, awaits_role, only_saves: name == "saveconfig" });
     }
@@ -298,7 +299,8 @@ impl ClusterSide {
         let is_due = |action: &mut Action| match action {
             Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,
             Action::PauseWrites | Action::ResumeWrites => !are_shards_behind,
-            // Sent directly after its topology, and therefore before any topology that returns the slots.
+            // Send this directly after the topology that removed the slots, so that it arrives before any later
+            // topology that gives them back.
             Action::DropSlots(_) => !self.has_new_topology,
             Action::MayLeave => !is_behind,
             Action::Deliver(_) => true,
@@ -312,7 +314,8 @@ impl ClusterSide {
         let is_primary_empty = replica.sync_refusal() == Some(SyncRefusal::EmptyPrimary);
         let offset = match self.primary {
             None => primary.machine.stream().offset(),
-            // This also applies after a start from files, when the link has never been up.
+            // A replica that refuses to copy an empty primary still reports its own offset, even after a start from
+            // files, when the link has never been up.
             Some(_) if is_primary_empty => replica.applier.applied(),
             Some(_) => progress.map_or(0, |(applied, _)| applied),
         };
@@ -346,7 +349,8 @@ impl ClusterSide {
     ///
     /// The node's stream is at `offset`, and has all batches below `next_number`.
     fn settle(&mut self, io: &mut ShardIo, next_number: u64, offset: u64) -> Vec<Action> {
-        // The barrier's notification can overtake another shard's last batch.
+        // Wait until the stream has every batch from before the pause: the barrier's notification can overtake another
+        // shard's last batch.
         if self.paused_at.take_if(|number| *number <= next_number).is_some() {
             self.send_event(Event::WritesPaused { offset });
         }

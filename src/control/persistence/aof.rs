@@ -16,11 +16,11 @@ use crate::persistence::schedule::Retry;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
 
-/// What the other parts of the node mean for the append-only file at this moment.
+/// The state of the node's other parts that decides what the append-only file must do at this moment.
 struct Demands {
     /// The process is about to exit, and the stream has its last writes.
     closes: bool,
-    /// The primary's data is still to come.
+    /// This replica has yet to receive its primary's data set.
     awaits_data: bool,
     is_replica: bool,
     /// A slot import or a manual failover waits for the file.
@@ -65,7 +65,8 @@ impl Files {
                 if closes && log.is_idle(stream) {
                     log.close();
                 }
-                // The file is useless without its first base, but a replica that awaits new data need not wait for one.
+                // The file is useless without its first base snapshot, so the exit waits for it. A replica that is
+                // still waiting for its primary's data need not.
                 let is_whole = log.has_base || awaits_data;
                 (is_whole || log.failed.is_some()) && log.is_idle(stream)
             }

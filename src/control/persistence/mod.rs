@@ -89,7 +89,7 @@ pub(crate) struct Files {
     /// Locks that keep other nodes from writing the files, and the folder that they are in.
     locks: Vec<Lock>,
     folder: PathBuf,
-    /// `dbfilename` when locks of other names were last released.
+    /// The value of `dbfilename` at the last time that the locks on earlier snapshot names were released.
     snapshot_name: OsString,
     /// Whether a save or a rewrite is scheduled to start as soon as possible.
     is_save_scheduled: bool,
@@ -147,7 +147,7 @@ impl Files {
         }
     }
 
-    /// Abandons the base that is being written, if any.
+    /// Abandons the append-only file's base snapshot, if one is being written.
     fn abandon_base(&mut self) {
         if let Some(log) = &mut self.log {
             log.abandon_base();

@@ -1,5 +1,5 @@
 //! Starts saves and AOF rewrites: on a client's command, at a save point, after growth, or as a retry.
-//! `persistence/schedule.rs` has the rules for when one is due.
+//! `src/persistence/schedule.rs` has the rules for when one is due.
 //!
 //! Invariants
 //! - No snapshot starts while another one runs or while the data set is being loaded.
@@ -81,15 +81,16 @@ impl Files {
         }
     }
 
-    /// Whether to save even though no save point is due. This is needed after a full sync, which counts as no change,
-    /// and after a failed save, which blocks the writes that would make a point due.
+    /// Whether to save even though no save point is due. This is needed after a full sync, which does not add to the
+    /// change count, and after a failed save, which blocks the writes that would make a save point due.
     fn is_renewal_due(&self, config: &Config) -> bool {
         let has_failed = self.stats.last_save.is_some_and(|(is_well, _)| !is_well);
         let is_needed = self.snapshot_is_stale || has_failed && !config.save.0.is_empty();
         is_needed && self.save_retry.is_allowed(clock::unix_ms() / 1000)
     }
 
-    /// Notes that a full synchronisation is complete. Even without save points, the next start would load a `dump.rdb`.
+    /// Records that a full sync is complete, so that `dump.rdb` is out of date. This matters even without save points,
+    /// because the next start would load that file.
     pub(crate) fn on_data_synchronised(&mut self, config: &Config) {
         self.snapshot_is_stale = !config.save.0.is_empty() || Path::new(&config.dbfilename).exists();
     }

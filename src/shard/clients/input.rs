@@ -87,8 +87,8 @@ fn regulate_input(
         input.bytes.free();
     }
     let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
-    // The backlog of a paused client does not count: one tick can receive more than the limit.
-    // `STALLED_INPUT_BYTES` bounds it.
+    // A paused client's buffered input does not count, because one tick can receive more than the limit.
+    // `STALLED_INPUT_BYTES` bounds that input instead.
     let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
     if held > config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
         warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());

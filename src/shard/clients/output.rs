@@ -85,7 +85,8 @@ impl Shard {
             debug_assert!(self.data.is_log_closed(), "a reply would be sent before its tick's log batch is numbered");
             if !client.output.uncounted.is_empty() {
                 out.uncounted = client.output.uncounted.take(memory::good_size(out.buf.capacity()));
-                // The rest is queued after pending replies from other shards.
+                // Any remaining uncounted memory belongs to output that is queued after pending replies from other
+                // shards. Cap it by the size of that output.
                 client.output.uncounted = client.output.uncounted.take(2 * client.output_bytes());
             }
             client.output.sending_bytes = out.len();
@@ -106,8 +107,8 @@ impl Shard {
         if client.paused_by.has(PauseReason::OUTPUT) | (client.output.held_back != HeldBackOn::Nowhere) {
             backpressure::regulate_remote_commands(&self.env, io, client);
         }
-        // Only these clients need the send's completion. The send may have started several ticks ago, with more output
-        // queued since.
+        // Ask for the send's completion only if something waits for it: a paused client, a soft limit, or more output.
+        // The send may have started several ticks ago, with more output queued since.
         let waits =
             client.paused_by.any() || client.output.over_soft_limit.is_some() || !client.output.ready.is_empty();
         if client.output.sending_bytes > 0 && waits {
@@ -201,7 +202,7 @@ pub(in crate::shard) fn on_sent(clients: &mut ClientTable, now_ms: u64, socket: 
     let client = &mut connection.client;
     client.output.sending_bytes = 0;
     if !buffer.uncounted.is_empty() {
-        // The reply queue has grown for the same reason, so shrink it too.
+        // The buffer held invalidations for evicted keys. They have enlarged the reply queue too, so shrink it.
         client.output.replies.shrink();
     }
     client.traffic.sent_bytes += bytes as u64;

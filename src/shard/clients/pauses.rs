@@ -85,7 +85,7 @@ impl Pauses {
             // Nothing may overtake commands that were in flight when the pause began.
             _ if transactions.postponed.has_commands_of(env.id, client.socket) => true,
             None | Some(Pause { writes_only: true, .. }) => traits.may_propagate(),
-            // The client that ends the pause must get through.
+            // CLIENT commands are exempt, so that CLIENT UNPAUSE can get through.
             Some(_) => !env.commands.full_name(id).starts_with("client|"),
         }
     }

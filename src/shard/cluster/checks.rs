@@ -174,7 +174,8 @@ impl ClusterPart {
         self.check(env, data, demand, first.origin.routing, uses)
     }
 
-    /// Whether a block's keys are in an open slot, so that its routing depends on which of them are present.
+    /// Whether a block's keys are in an open slot (one that is being migrated key by key), so that its routing depends
+    /// on which of them are present.
     pub(crate) fn is_in_open_slot(&self, env: &Env, batch: &Batch) -> bool {
         demand_of_block(env, batch).is_ok_and(|demand| demand.slot.is_some_and(|slot| self.is_open(slot)))
     }

@@ -10,8 +10,8 @@
 //! - If a slot accepts writes again before it is empty, the lock is kept until it is, so no later write is removed.
 //!
 //! Each shard logs which of its slots it is removing, so that a promoted replica can finish the removal
-//! (`cluster/migration/inherited.rs`). It logs the end of a slot's removal under the lock, and therefore before any
-//! later write to that slot.
+//! (`control/cluster/migration/inherited.rs`). It logs the end of a slot's removal under the lock, and therefore before
+//! any later write to that slot.
 
 use std::rc::Rc;
 
@@ -112,7 +112,7 @@ impl Removal {
     /// Removes and logs a bounded number of keys, first from the slots that clients may write to. The caller holds
     /// the lock.
     fn step(&mut self, env: &Env, gates: Gates, view: &View, data: &mut Data) {
-        // Slots do not move between shards from here until the removal ends.
+        // Keep only this shard's slots. That is safe because slots do not move between shards until the removal ends.
         let own = self.pending.intersection(data.keyspace().slots());
         self.pending = if data.key_count() > 0 { own } else { SlotSet::default() };
         let next = self.returned_slots(view).chain(self.pending.iter());

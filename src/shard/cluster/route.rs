@@ -32,7 +32,7 @@ pub(super) enum Served {
     Importing,
 }
 
-/// Which keys of a command or block in an open slot are present.
+/// Which keys of a command or block are present, in an open slot (one that is being migrated key by key).
 #[derive(Default)]
 pub(super) struct Presence {
     pub any_present: bool,

@@ -58,7 +58,8 @@ impl Upkeep {
         let used = self.update_peak_memory();
         let enough = (GIVE_BACK_BYTES / env.shards() as i64).max(used / 4);
         let is_quiet = self.garbage.is_empty() && lazy_free::is_empty();
-        // Memory freed after a running compaction has passed it is left for the next one.
+        // While a compaction runs, keep the recorded peak. That compaction may already have passed the memory that was
+        // just freed, so another one must start after it ends.
         if self.highest_bytes - used >= enough && is_quiet && !self.is_compacting {
             self.highest_bytes = used;
             self.compact_memory(env);
@@ -224,13 +225,14 @@ impl Shard {
         if self.env.role.is_replica() {
             return self.expire_own(io, now_ms, entries);
         }
-        // Expire keys as a reader would: under shared locks, but not where the lock holder may have written.
+        // Follow the locking rules of a read: expire a key that is unlocked or share-locked, but not one whose lock
+        // holder may have written it.
         let locks = self.transactions.lock_table();
         let progress = self.data.keyspace.expire_some(now_ms, entries, |hash| {
             locks.is_free(lock_key(hash), Mode::Shared) && !self.data.importing.contains(hash.slot)
         });
         if !self.data.keyspace.changes.is_empty() {
-            // Process the changes now, so that the next command is not taken for their author.
+            // Process the changes now, so that they are not attributed to the next command.
             self.process_key_changes(io, None);
         }
         !progress.complete && progress.expired + progress.fields > 0

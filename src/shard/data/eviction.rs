@@ -154,15 +154,17 @@ impl Evictor<'_> {
         true
     }
 
-    /// Makes a shard without evictable keys report one, from before a command that may create it until the end of the
-    /// tick. Otherwise another shard could find memory filled by that key, see nothing to evict, and refuse a write.
+    /// Publishes a guess of one evictable key for a shard that has none, from just before a command that may create a
+    /// key until the end of the tick. Otherwise another shard could find memory filled by that key, see nothing to
+    /// evict, and refuse a write.
     fn expect_evictable(&mut self) {
         let evictable = &self.env.shared.of(self.env.id).evictable;
         if evictable.load(Ordering::Relaxed) > 0 {
             return;
         }
         let kind = self.data.policy.kind;
-        // Under a volatile policy, writes of keys without a TTL must not admit each other through this guess.
+        // Above the limit, a volatile policy makes no guess: writes of keys without a TTL would each be admitted
+        // because of the others' guesses, although nothing can be evicted.
         if kind != PolicyKind::NoEviction && !(kind.is_volatile() && is_above_limit(self.env, *self.gates)) {
             evictable.store(1, Ordering::Relaxed);
             self.data.eviction.published_ms = 0;

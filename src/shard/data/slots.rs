@@ -1,4 +1,4 @@
-//! The data slot by slot: moving a slot's keys to another shard, and removing them.
+//! Per-slot operations on a shard's data: moving a slot's keys to another shard, and removing them.
 
 use std::ops::Range;
 
@@ -23,7 +23,8 @@ impl Data {
         self.keyspace.slots().iter().filter(|slot| self.keyspace.has_keys_in(*slot)).collect()
     }
 
-    /// Returns the transfers needed to move all of this shard's slots. Each of a replica's own expiries counts as one.
+    /// Returns the cost of moving all of this shard's slots, in transfers (usually one per segment of keys). Each key
+    /// that a writable replica expires itself counts as one more.
     pub(crate) fn transfers(&self) -> usize {
         self.keyspace.transfers() + self.own_expiries.len()
     }

@@ -39,7 +39,7 @@ pub(in crate::shard) fn release(
     if data.is_log_behind(env, gates) {
         return;
     }
-    // Eviction schedules its own ticks.
+    // Keep ticking for held-back batches, unless they wait for eviction, which schedules its own ticks.
     if batches.has_held_back() && (!gates.full || gates.paused) {
         if batches.may_answer_held_back(io) { io.tick_again() } else { io.poll_soon() }
     }

@@ -90,7 +90,8 @@ impl HeldBack {
     /// Requeues the remainder of a partly run batch, ahead of later arrivals.
     pub(crate) fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
         let queue = self.queue_for(from, &rest);
-        // A batch interrupted by the end of a slice keeps its first responses.
+        // Only a batch that was split for its size counts as a remainder, and it has no responses yet. A batch
+        // interrupted by the end of a slice keeps its first responses.
         queue.has_remainder |= rest.responses.is_empty();
         queue.batches.push_front(rest);
     }

@@ -147,8 +147,8 @@ pub(crate) enum Notice {
         names: Arc<[Bytes]>,
         change: Change,
     },
-    /// Follows the receiver's share of these messages, which count as undelivered until every shard has received this
-    /// notice.
+    /// Sent after the receiver's share of these cluster bus messages. They count as undelivered until every shard has
+    /// received this notice.
     BusMessagesDelivered(Arc<BusMessages>),
     /// The sender's number of MONITOR clients.
     Monitors(usize),

@@ -49,7 +49,7 @@ pub(crate) struct Fairness {
 
 impl Fairness {
     pub(crate) fn begin_tick(&mut self, now_ms: u64, has_heavy_work: bool) {
-        // Work can also leave the queues outside a slice.
+        // Stop timing the wait if no heavy work is left, since work can also leave the queues outside a slice.
         self.waiting_since = self.waiting_since.filter(|_| has_heavy_work);
         if std::mem::take(&mut self.has_served_light) {
             self.light_seen_ms = now_ms;

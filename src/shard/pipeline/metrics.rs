@@ -1,8 +1,8 @@
 //! Per-shard command metrics: durations, counts, command logs, hot keys, slot statistics and the latency monitor.
 //!
-//! The last four cost a command one comparison, [`Metrics::observes`]. While sizes are logged, or hot keys or slots are
-//! tracked, it is true for every command. The same comparison samples commands by time, for the placement of slots and
-//! connections.
+//! Command logs, hot keys, slot statistics and the latency monitor together cost a command one comparison,
+//! [`Metrics::observes`]. While sizes are logged, or hot keys or slots are tracked, it is true for every command. The
+//! same comparison samples commands by time, for the placement of slots and connections.
 
 use std::sync::atomic::Ordering;
 
@@ -40,11 +40,11 @@ pub(crate) struct Metrics {
     logged_from_nanoseconds: u64,
     /// Equal to `logged_from_nanoseconds`, or 0 while hot keys or slots are tracked.
     observed_from_nanoseconds: u64,
-    /// Command time until a command is observed. Never above `observed_from_nanoseconds`, so a command of that duration
-    /// always uses it up.
+    /// The command time left until the next command is passed to [`Metrics::observe`]. Never above
+    /// `observed_from_nanoseconds`, so a command of at least that duration is always observed.
     budget_nanoseconds: i64,
-    /// Command time from the end of the budget to the next sample. `None` on a node with one shard, which takes no
-    /// samples.
+    /// The command time from when `budget_nanoseconds` runs out until the next load sample. `None` on a node with one
+    /// shard, which takes no samples.
     sample_after_nanoseconds: Option<i64>,
     /// Slots with their sampled microseconds.
     heat: Vec<(u16, u32)>,
@@ -106,8 +106,8 @@ impl Metrics {
         self.renew_budget();
     }
 
-    /// Resets the budget. Returns the microseconds that the latest command represents as a sample, or 0 if it is not
-    /// sampled.
+    /// Refills `budget_nanoseconds`. If the latest command is taken as a load sample, returns the microseconds of
+    /// command time that the sample stands for, and otherwise 0.
     fn renew_budget(&mut self) -> u32 {
         let threshold = i64::try_from(self.observed_from_nanoseconds).unwrap_or(i64::MAX);
         let left = std::mem::replace(&mut self.budget_nanoseconds, threshold);
@@ -259,7 +259,7 @@ impl Metrics {
                 log.push(now_s, value, &RedactedArgs::of(Some(command), args), sender);
             }
         }
-        // Only part of a primary's stream passes through here, so none of it is counted.
+        // Hot keys ignore the primary's stream, because only part of it passes through here.
         if let Some(hot_keys) = &mut self.hot_keys
             && hot_keys.is_active()
             && !client.session.modes.from_primary

@@ -142,7 +142,8 @@ struct Departure {
     socket: SocketId,
     to: ExecutorId,
     began: Instant,
-    /// When the node ran out of work for the client. Before that, the client would have waited even without the move.
+    /// When the client's own commands had all finished, so that only the move was delaying it. Before that, it would
+    /// have waited even without the move.
     stalled_since: Option<Instant>,
 }
 

@@ -145,7 +145,8 @@ impl Shard {
             // Any call may be halfway through a broadcast to all shards.
             Step::AddShards => (true, self.slot_moves.calls),
         };
-        // Do not stall clients for a condition that others can prolong indefinitely.
+        // Report a pause or a client that is not reading as a lasting obstacle. Either can continue indefinitely, so
+        // stalling all other clients would not help.
         if self.pauses.is_paused() || !kept_commands_stay {
             return Some(Obstacle::Clients);
         }
@@ -193,7 +194,8 @@ pub(super) fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: 
     let of_step = |slots: u16| -> usize {
         env.slots.handovers(env.id, &env.slots.towards(target, slots)).iter().map(of_handover).sum()
     };
-    // Counting costs a fifth as much as moving, so start with a step that fits if keys are spread evenly.
+    // Counting transfers costs a fifth as much as making them, so start from a good guess: the step that fits if keys
+    // are spread evenly.
     let even = TRANSFERS_PER_STEP * 3 / 4 * data.keyspace().slots().len() / data.transfers().max(1);
     let mut slots = even.clamp(1, SLOTS.into()) as u16;
     let mut transfers = of_step(slots);

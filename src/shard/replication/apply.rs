@@ -30,14 +30,15 @@ impl Applier {
     pub(crate) fn report_progress(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
         for error in errors(&client.output.ready) {
-            // Cross-shard commands finish one per tick. All errors of a block are reported under its last command.
+            // The error belongs to the last command, because at most one cross-shard command finishes per tick. All
+            // errors of a block are reported under its last command.
             let command =
                 client.traffic.last_command.map_or_else(String::new, |id| env.commands.full_name(id).to_owned());
             let error = error.to_vec();
             send_to_control(io, ControlRequest::ApplyFailed { command, error });
         }
         client.output.ready.clear();
-        // This runs again when the client finishes, because its last wait ends by resuming it.
+        // If the client is not idle yet, this check runs again later: its last wait ends by resuming it.
         let idle = !client.paused_by.any()
             && client.output.replies.is_empty()
             && input.bytes.is_empty()

@@ -31,8 +31,9 @@ pub(crate) struct LateReads {
 }
 
 impl LateReads {
-    /// Suspends the check while waiting clients resume at the start of a tick: a busy stream always has more input, so
-    /// they must not check again. Returns whether new reads in this tick must check.
+    /// Turns the stream check off at the start of a tick, while the clients that have already waited resume. A busy
+    /// stream always has more input, so they would wait forever if they checked again. Returns whether new reads in
+    /// this tick must check.
     pub(crate) fn suspend_check(&mut self, env: &Env, io: &ShardIo) -> bool {
         let is_replica = env.role.is_replica();
         (self.due, self.asked_now) = (false, false);

@@ -21,7 +21,7 @@ const WITH_KEYS: Error =
 /// Runs REPLICAOF. Returns whether anything changed.
 pub(crate) async fn replica_of(call: &TaskCall, target: Option<PrimaryAddress>) -> Result<bool, Error> {
     if call.here(|shard, _| holds_locks(&mut shard.clients, call.socket)) {
-        // It would wait for its own locks.
+        // The role change locks all keys, so it would deadlock on the locks of the client's own block.
         return Err(WITH_KEYS);
     }
     Ok(change_role(&call.core, target).await)

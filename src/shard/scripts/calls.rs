@@ -117,11 +117,13 @@ impl Shard {
             Handler::Server(server) => !answers_at_once(server) && !self.env.commands.is_help(id),
             Handler::Container => false,
         };
-        // If clients were paused while the script was suspended, it waits for the pause to end and restarts.
+        // Claim the whole node for a task, and also for a first write during a pause that began while the script was
+        // suspended. The script then waits for the pause to end and restarts.
         if is_task || self.gates.paused && writes && !footprint.wrote {
             self.key_claims().claim_whole_node(footprint)?;
         }
-        // A task finds its own keys, but in a cluster they must be checked first.
+        // A command that runs as a task locates its keys itself. They are claimed only in cluster mode, where their
+        // slots must be checked first.
         let claims = !is_task || footprint.slots.is_some();
         let hash = if claims {
             let route = self.dispatch.route(id);

@@ -139,7 +139,8 @@ impl Shard {
 
     pub(in crate::shard) fn retry_script(&mut self, io: &mut ShardIo, mut job: Box<Job>) {
         (job.has_retried, job.awaits) = (true, None);
-        // Only a transaction can wait for the end of a pause.
+        // During a pause, request the whole-node lock after all, because only a transaction can wait for the pause to
+        // end.
         let progress = if self.gates.paused {
             Progress::Waits(Scope::WholeNode)
         } else {
@@ -296,7 +297,8 @@ impl Shard {
             }
             locks.into_iter().for_each(|(shard, ticket)| self.notify(io, shard, Notice::LockIsBusy(ticket, kind)));
         }
-        // After the locks are marked: deferred requests queue now, and are refused at once.
+        // Change the stage only after the locks are marked busy. Deferred requests then queue for those locks and are
+        // refused at once.
         self.set_script_stage(io, job.status, Stage::Busy);
     }
 }

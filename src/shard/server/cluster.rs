@@ -180,7 +180,7 @@ fn cluster_view(env: &Env, local_ip: Option<IpAddr>) -> ClusterView {
     };
     let nodes = (0..env.shards()).map(|shard| ShardNode {
         id: env.shared.of(shard).node_id.clone(),
-        // Start-up and CONFIG SET reject a base that leaves no port.
+        // The port always exists: start-up and CONFIG SET reject a base port that is too high for the shard count.
         port: env.config.core_port(shard as u32).unwrap_or(0),
         slots: env.slots.range_of(shard),
     });

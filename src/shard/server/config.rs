@@ -60,7 +60,8 @@ async fn set(call: &TaskCall) -> Result<(), Error> {
     let words: Vec<&[u8]> = args.iter_from(2).collect();
     let names = |name: &str| words.iter().step_by(2).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     if names("appendonly") || names("dir") {
-        // A failing disk must not prevent the operator from turning the file off or moving it.
+        // Ignore a failed sync: a failing disk must not prevent the operator from turning the append-only file off or
+        // moving it.
         let _ = sync_log(call).await;
     }
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();

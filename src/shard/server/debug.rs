@@ -142,7 +142,7 @@ async fn sleep(call: &TaskCall) -> Result<Out, Error> {
 }
 
 async fn reload(call: &TaskCall) -> Result<Out, Error> {
-    // It would wait for the lock that its own block holds.
+    // Inside a block, the reload would deadlock on the lock that the block holds.
     if call.locked {
         return Err(NOT_IN_BLOCK);
     }
@@ -186,7 +186,7 @@ async fn core_slots(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     if args.len() > 2 {
         if call.locked {
-            // It would wait for its own locks.
+            // The move locks all keys, so it would deadlock on the locks of the client's own block.
             return Err(Error::text("ERR slots cannot move in a transaction"));
         }
         let target = parse_slot_map(&args, call.shards())?;

@@ -91,8 +91,8 @@ pub(super) async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Err
 
 /// Queries every shard and combines the reports.
 async fn gather(call: &TaskCall) -> Result<NodeInfo, Error> {
-    // Read this before the reports allocate. A shard that has seen many kinds of commands needs a good part of a
-    // megabyte for its report.
+    // Read memory use first, because the reports allocate: up to most of a megabyte for a shard that has seen many
+    // kinds of commands.
     let used = memory::used_bytes() as u64;
     let status = replication::status(call).await?;
     let reports = call.on_all_clients(|shard, io| shard.report(io)).await;

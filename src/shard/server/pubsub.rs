@@ -23,7 +23,7 @@ use crate::shard::push::pubsub::{announce_to_others, confirm_from_task};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::types::glob::{self, Case};
 
-/// As in Redis, this applies only to shard channels.
+/// The error for SSUBSCRIBE inside MULTI. As in Redis, the other subscribe commands are allowed there.
 const NOT_IN_BLOCK: Error = Error::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
 
 /// Returns whether a RESP2 subscriber may use the command. The replies to other commands could not be distinguished

@@ -70,7 +70,7 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
                 failure(name, "Unable to turn on AOF. Check server logs.")
             })?;
         }
-        // Done late, because the new shards' memory may cause evictions.
+        // Start new shards after the other checks, because their memory may cause evictions.
         let newcomers = match is_changed("shards") {
             true => add_shards::start(&core, &new).await.map_err(|reason| failure("shards", &reason))?,
             false => None,
@@ -169,7 +169,7 @@ async fn reload_tls(core: &Rc<Core<Shard>>) {
     }
     let taken = with_config_lock(core, move |core| async move {
         let mut new = core.with(|shard, _| Config::clone(&shard.env.config));
-        // Otherwise CONFIG SET has loaded them in the meantime.
+        // Skip the update if CONFIG SET has loaded other certificates in the meantime.
         if new.tls == before.tls {
             new.tls = loaded;
             broadcast_config(&core, new).await;

@@ -97,7 +97,8 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     }
     let Some(at) = query.store else {
         let mut out = Out::default();
-        // Read the limit again, as it may have changed: a reply truncated by the old limit would be sent.
+        // Read the limit again, because it may have changed. With an older, lower limit, a truncated reply would be
+        // sent.
         let max_bytes = call.max_reply_bytes();
         query.write(&mut Writer::new(&mut out, call.proto).with_limit(max_bytes), &elements, &order, &values);
         return Ok(out);

@@ -54,7 +54,8 @@ impl Shard {
                     self.refuse_waiter(io, waiter, kind.busy());
                 }
             }
-            // These have not requested their locks yet, and may be queued after the script itself.
+            // Also refuse the queued whole-node requests. They are not in the lock table yet, and may be queued after
+            // the script itself.
             let Transactions { whole_node, in_progress, .. } = &mut self.transactions;
             whole_node.refuse_waiting(&self.replication, |work| in_progress.refuse(work, kind.busy()));
         }

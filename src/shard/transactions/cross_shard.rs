@@ -165,8 +165,8 @@ impl Shard {
 
     pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
         if checkout.locked {
-            // This is a step of a running block. The block may have written an expired key itself, so the removal must
-            // happen there, in the block's log.
+            // This check-out fetches keys for a running block. Lend expired keys instead of removing them: the block
+            // may have written them itself, so the removal must be logged in the block.
             self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
             self.hand_out(io, from, None, checkout);
             self.data.reset_expiry_mode(&self.env, &self.pauses);

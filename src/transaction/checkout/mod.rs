@@ -48,7 +48,7 @@ pub struct CheckOut {
     pub client_shard: Option<usize>,
     /// Whether the request fails instead of waiting for a script that has exceeded its time limit.
     pub can_be_refused: bool,
-    /// Whether the owner waits for busy locks instead of refusing the request.
+    /// Whether the owner queues the request if its keys are locked, instead of refusing it.
     pub waits: bool,
     /// Whether the enclosing block already holds the locks.
     pub locked: bool,

@@ -1,4 +1,5 @@
-//! The coordinator of one multi-shard transaction: check out, run, check in (design, section 7).
+//! The coordinator of one multi-shard transaction: it checks out (locks and borrows) the keys of each shard, runs the
+//! commands, and checks the keys back in.
 //!
 //! Invariants
 //! - The transaction runs once while holding the locks of all participants, or not at all.

@@ -1,4 +1,5 @@
-//! The imports and key removals that a replica learns of from its primary's stream, and finishes after a promotion.
+//! The slot imports and key removals that a replica inherits: it learns of them from its primary's stream, and cleans
+//! up after them if it is promoted.
 
 use std::mem;
 
@@ -13,7 +14,8 @@ use crate::shard::orders::Order;
 use crate::slots::{SlotSet, Topology};
 
 impl Migrations {
-    /// Applies the slot notes that have been read from the primary's stream or the append-only file.
+    /// Applies the slot notes (log entries that say which slots are being imported or removed) that have been read from
+    /// the primary's stream or the append-only file.
     pub(super) fn read_slot_notes(&mut self, replica: &mut ReplicaSide) {
         let notes = mem::take(&mut replica.applier.migration_notes);
         for note in notes.iter().filter(|_| self.is_in_cluster) {

@@ -26,7 +26,7 @@ pub(super) struct Task {
     pub side: Side,
     /// The phase that has work in flight, and the number of outstanding pieces.
     awaited: Option<(Phase, usize)>,
-    /// The IDs of the outstanding waits for the replicas and the disk.
+    /// The IDs of the pending waits for replica acknowledgements and for the append-only file.
     waits: Vec<u64>,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum Side {
 
 pub(super) struct Export {
     pub feed: Feed,
-    /// When the feed began to require a write pause.
+    /// The time at which the export's feed began to require a write pause.
     pub repairs_since_ms: Option<u64>,
 }
 
@@ -75,7 +75,8 @@ impl Task {
         if *phase == self.job.phase() {
             return Vec::new();
         }
-        // The job has failed, possibly because these waits never complete.
+        // The job has left the phase, so it has failed, possibly because these waits never complete. Stop counting
+        // them.
         *pieces -= self.waits.len();
         std::mem::take(&mut self.waits)
     }
@@ -93,7 +94,8 @@ impl Migrations {
         let file = &cluster.file;
         let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.is_behind();
         if *pieces == 0 && !awaits_disk && self.jobs_are_current(cluster) {
-            // After a restart without its claim, the target would remove keys that the source has already deleted.
+            // The target's claim to the slots must be on disk. If it restarted without the claim, it would remove keys
+            // that the source has already deleted.
             if let (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(error)) = (*phase, file.error()) {
                 task.job.handle(Input::Fail(format!("The cluster config file cannot be saved: {error}")), now_ms);
             } else if *phase == task.job.phase() {
@@ -251,7 +253,7 @@ impl ControlExecutor {
     fn take_steps(&mut self, io: &mut ShardIo, task: &mut Task) {
         let is_busy =
             task.awaited.is_some() || matches!(&task.side, Side::Import(import) if import.intake.is_running());
-        // A purge waits for all work in flight.
+        // Take the job's steps in order. A purge step waits until no work is in flight.
         while let Some(cluster) = &mut self.cluster
             && let Some(&step) = task.job.steps.front()
             && (step != Step::Purge || !is_busy && self.migrations.jobs_are_current(cluster))
@@ -267,7 +269,7 @@ impl ControlExecutor {
                 }
                 Step::Replicate { timeout_ms } => {
                     if phase == Phase::ReplicatingSnapshot {
-                        // A trial write, to check that the claim can be saved later.
+                        // Rewrite `nodes.conf` as a trial, to check that the claim to the slots can be saved later.
                         cluster.file.mark_stale();
                         io.tick_again();
                     }

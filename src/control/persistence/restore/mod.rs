@@ -131,7 +131,8 @@ impl Files {
         let slots = replica.applier.slots().clone();
         let mut loader = Loader::new(slots, databases, MAX_STRING_BYTES, config.rdbchecksum);
         if let Some(restore) = &mut self.restore {
-            // As in Redis, neither a replica nor the base of an append-only file has expired keys.
+            // As in Redis, keys count as expired only when a primary loads `dump.rdb`: not on a replica, and not in the
+            // base of an append-only file.
             if restore.files.is_none() && config.replicaof.is_none() {
                 loader.expired_before_ms = restore.started_ms;
             }

@@ -62,7 +62,8 @@ pub(crate) enum Event<'a> {
         header: SnapshotHeader,
     },
     Chunk(Box<Chunk>),
-    /// The shards have completed [`Action::AbortSnapshot`], or cannot start or continue because of `error`.
+    /// The snapshot has ended early: the shards have completed [`Action::AbortSnapshot`], or cannot start or continue
+    /// it because of `error`.
     SnapshotOver {
         snapshot: u64,
         error: Option<String>,

@@ -195,7 +195,7 @@ impl Primary {
         }
         let id = args.get(1);
         info!("Failover request received for replid {}.", String::from_utf8_lossy(&id[..id.len().min(64)]));
-        // A restart from files keeps the ID, but may set the offset back.
+        // Compare the offsets as well as the ID: a restart from files keeps the ID, but may lose the latest writes.
         let next_byte = i64::try_from(self.stream.offset() + 1).ok();
         let lacks_writes = args.len() > 4 && args.is(4, "synced") && parse_i64(args.get(2)) > next_byte;
         Some(if self.role == Role::Primary {

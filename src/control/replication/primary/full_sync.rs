@@ -113,7 +113,8 @@ impl Primary {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == chunk.id) else { return };
         match snapshot.stage {
             Stage::Aborting => return,
-            // Chunks can arrive before the cut's number does, or before all earlier batches do.
+            // Chunks can arrive before the cut's batch number is known, or before all batches that precede the cut have
+            // arrived.
             Stage::Starting => return snapshot.defer_chunk(chunk),
             Stage::Running | Stage::Complete => {}
         }
@@ -122,7 +123,7 @@ impl Primary {
             info!("Background RDB transfer terminated with success");
         }
         for link in self.links.values_mut() {
-            // A replica that had everything so far was not stalling, so its timeout restarts.
+            // A replica that had been sent every earlier chunk was waiting for this node, so its timeout restarts.
             if link.snapshot_bytes_sent() == Some(had) {
                 link.progress_ms = now_ms;
             }

@@ -84,7 +84,8 @@ impl Primary {
             }
         }
         self.counters.sync_full += 1;
-        // A filtered replica that also wants the stream must wait for a cut if there is no backlog yet.
+        // A replica that asked for a filtered snapshot and also wants the stream must wait for a snapshot's cut if
+        // there is no backlog yet.
         if link.handshake.capabilities.filtered
             && (link.handshake.capabilities.rdb_only || self.stream.backlog().is_some())
         {

@@ -71,7 +71,7 @@ pub(crate) struct Primary {
     settings: Settings,
     role: Role,
     stream: Stream,
-    /// The followers of the stream: one for the slowest replica, one for the append-only file.
+    /// The read positions that keep stream bytes in memory: one for the slowest replica, one for the append-only file.
     replicas_follower: Option<Follower>,
     file_follower: Option<Follower>,
     links: BTreeMap<LinkId, Link>,

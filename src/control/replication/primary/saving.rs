@@ -97,8 +97,8 @@ impl Primary {
         self.file_follower.as_ref().filter(|_| self.is_file_recoverable).map(|follower| self.stream.position(follower))
     }
 
-    /// Limits the stream sent to replicas. Beyond `position` they would be ahead of this node after a crash, and could
-    /// not resync partially.
+    /// Sends replicas the stream only up to `position`. With more, they would be ahead of this node after it crashes,
+    /// and could not resync partially.
     pub(crate) fn send_up_to(&mut self, position: u64) {
         self.sendable = position;
     }

@@ -233,7 +233,7 @@ impl ControlExecutor {
         // stream continues.
         if let Some(failure) = self.replica.applier.take_failure()
             && (self.env.config.replica_read_only || !failure.may_depend_on_data())
-            // Failures of a load were judged when they were reported.
+            // While files are being loaded, each failure was already handled when it was reported.
             && !self.files.is_restoring()
         {
             // The data has diverged.

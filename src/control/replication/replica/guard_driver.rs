@@ -30,8 +30,8 @@ impl ReplicaSide {
         }
     }
 
-    /// Lets the node copy a primary that a command has named, even if it is empty. An order that is already fulfilled
-    /// does not apply to a later restart of the primary.
+    /// Lets the node copy a primary that a command has explicitly named, even if that primary is empty. If the node is
+    /// already in sync with it, the permission does not carry over to a later restart of the primary.
     pub(crate) fn obey_choice_of_primary(&mut self) {
         let now_ms = self.now_ms();
         if !self.is_streaming()

@@ -222,7 +222,8 @@ impl ReplicaSide {
         self.target = Some(target);
         self.link = Some(link);
         self.guard.follow(now_ms);
-        // A former primary has moved on since it last applied a stream.
+        // Start at the end of the node's own stream: if the node was a primary, its offset has advanced since it last
+        // applied a stream.
         self.reset_stream_to(config, primary.machine.stream().offset(), self.stream.database());
         self.update_resume_position(primary);
     }

@@ -14,7 +14,8 @@ pub(crate) enum DelayedRequester {
     SlotMove(Answer<()>),
 }
 
-/// The waiting requesters, each with the count of kernel entries at the time of its request.
+/// The waiting requesters, each with the number of times that the executor had entered the kernel when the request
+/// arrived.
 #[derive(Default)]
 pub(crate) struct LateReads(Vec<(DelayedRequester, u64)>);
 

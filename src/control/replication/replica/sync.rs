@@ -173,7 +173,7 @@ impl ReplicaSide {
         sync.size = size;
         sync.stage = Stage::Deciding { waiting: shards, keys: 0, expired: 0 };
         let id = sync.id;
-        // The answer arrives before the first shard's count.
+        // Ask for Sentinels first, so that the answer arrives before the first shard's key count.
         self.look_for_watchers(io);
         for shard in 0..shards {
             io.post(shard, Message::order(Order::CountKeys { id }));
@@ -484,7 +484,7 @@ impl ControlExecutor {
             self.apply_stream(io);
             self.replica.receive(io);
         } else {
-            // The shards assumed that the link was up when they installed the snapshot.
+            // Correct the shards, which assumed that the link was up when they installed the snapshot.
             order_all(io, || Order::LinkIsUp(false));
         }
         self.try_finish_closing_link(io);

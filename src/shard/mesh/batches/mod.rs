@@ -174,8 +174,8 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
     }
 }
 
-/// Returns whether the queue's shard has received enough of its answers for more of its held-back commands to run. Each
-/// answer can be large, since a batch runs until its replies are.
+/// Returns whether more of a queue's held-back commands may run, which requires that their sender has taken enough of
+/// the earlier answers. Each answer can be large, because a batch keeps running until its replies reach a size limit.
 fn has_room_for_answers(io: &ShardIo, queue: &Queue) -> bool {
     queue.waits_only_for_slices() || io.untaken(queue.from) <= MAX_ANSWERS_IN_FLIGHT
 }

@@ -19,7 +19,8 @@ use crate::tracking::Reader;
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
     pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        // Data commands check for full memory themselves.
+        // Wait for memory here only if the batch is a script or others are already held back. Data commands check for
+        // full memory themselves.
         let may_wait = self.batches.has_held_back() || is_script(&self.env, &batch);
         let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
             && !(may_wait && is_memory_full(&self.env, &mut self.gates));

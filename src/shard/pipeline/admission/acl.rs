@@ -168,7 +168,8 @@ impl Authorizer<'_> {
         args: &Args<'_>,
         database: usize,
     ) -> Outcome {
-        // The command would run in the wrong database, whose keys were not checked out.
+        // If an earlier SELECT of the block was refused, the command would run in the wrong database, whose keys were
+        // not checked out.
         if database != client.session.database
             && !client.session.modes.from_primary
             && !matches!(self.env.commands.get(id).handler, Handler::Server(Server::Select))

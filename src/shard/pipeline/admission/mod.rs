@@ -149,7 +149,8 @@ impl Shard {
             && let Some(error) = redirect_error(&self.env, self.replication.primary.as_ref(), client, traits.flags())
         {
             if self.pauses.is_held_for(Hold::Failover) {
-                // The other node may not be the primary yet, and would send the client back.
+                // During a failover, wait instead of redirecting: the other node may not be the primary yet, and would
+                // send the client back.
                 self.pauses.hold(client);
                 return Step::Wait;
             }
@@ -198,8 +199,9 @@ impl Shard {
         if self.gates.cluster {
             self.cluster.check_call(&self.env, &mut self.data, call, args)?;
         }
-        // As in Redis, a block is checked, and room is made for it, as a whole beforehand. Its log entries may be
-        // ordered after other clients' concurrent writes to keys that it does not name.
+        // Skip the remaining checks inside a block. As in Redis, the block was checked, and memory was freed for it, as
+        // a whole beforehand. Evicting here would also log the removals with the block, possibly after other clients'
+        // concurrent writes to those keys.
         if self.data.log().is_in_block() {
             return Ok(());
         }

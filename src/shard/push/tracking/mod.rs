@@ -57,7 +57,8 @@ pub(crate) struct Tracking {
     has_outgoing: bool,
     /// Invalidations for clients of this shard that were running a command, or are gone.
     deferred: Messages,
-    /// Number of `deferred` entries known not to be for the client whose command is running.
+    /// The number of `deferred` entries that have already been checked and are not for the client whose command is
+    /// running.
     deferred_checked: usize,
     /// Number of flushes started on this shard.
     flushes_begun: u64,
@@ -250,7 +251,8 @@ impl Invalidator<'_> {
     ) {
         let author = author.map(|(shard, socket)| Tracker { shard, socket });
         if !self.tracking.prefixes.is_empty() {
-            // As in Redis, an expiry has no author for BCAST, but has one for the readers below.
+            // As in Redis, BCAST does not attribute an expiry to the client whose command triggered it. The per-key
+            // readers below do.
             let author = if cause == Cause::Command { author } else { None };
             self.tracking.prefixes.record_change(key, author, cause == Cause::Eviction);
         }
@@ -272,7 +274,8 @@ impl Invalidator<'_> {
         if limit == 0 {
             return;
         }
-        // A shard that takes over slots receives their keys before the active shard count drops.
+        // The active shards split the limit. During a slot move each may use all of it, because a shard receives the
+        // tracked keys of its new slots before the active shard count drops.
         let shares =
             if self.env.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.env.shared.active_shards() };
         let limit = (limit / shares as u64).max(1) as usize;

@@ -11,8 +11,8 @@ use crate::tracking::{Place, Tracker, Value};
 /// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &str = "__redis__:invalidate";
 
-/// Invalidates everything for a client that missed invalidations while its output was full. Its commands were
-/// paused too.
+/// Invalidates all keys for a client that missed invalidations while its output was full. Its commands were paused
+/// during that time too.
 #[cold]
 pub(crate) fn send_missed_invalidations(env: &Env, clients: &mut ClientTable, client: &mut Client) {
     client.output.missed_invalidations = false;
@@ -57,7 +57,8 @@ pub(super) fn push_invalidation(
             out.raw(value);
         });
     }
-    // Once the output holds evicted keys, any growth is attributed to them, whichever message triggers it.
+    // Once the output holds invalidations for evicted keys, any growth of the buffer is excluded from `maxmemory`,
+    // whichever message causes it.
     if ahead.is_some() || !client.output.uncounted.is_empty() {
         client.output.uncounted.add_since(before);
     }

@@ -259,7 +259,7 @@ impl Shard {
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
         }
-        // A command over all keys expects each key to be on its owner.
+        // Return borrowed keys before a task runs, because a command over all keys expects each key to be on its owner.
         let is_task = matches!(need, Need::Task(_));
         if footprint.holds_whole_node && (is_task || footprint.is_too_large()) {
             self.apply_deferred_effects(io, invocation, footprint);
@@ -277,7 +277,8 @@ impl Shard {
         } else {
             self.data.log_mut().enter_block(log);
         }
-        // Its keys are marked with log batches that were closed without its writes.
+        // A suspended script's keys were recorded under log batches that have since been closed without its writes.
+        // Treat every key as unsynced instead.
         if footprint.was_suspended && footprint.wrote {
             self.data.unsaved_mut().note_any_key(self.gates);
         }

@@ -95,7 +95,7 @@ impl Failure {
 enum Health {
     Connecting,
     Alive,
-    /// Nothing was received since it was cached.
+    /// Nothing has been received on the link since it was cached, so the target may have closed it.
     Unknown,
 }
 
@@ -229,7 +229,7 @@ impl MigratePool {
                 None => continue,
             };
             if now.saturating_duration_since(link.active) >= limit {
-                // The target may just be slow: the commands must not be sent again.
+                // The target may just be slow. Do not treat the link as stale, which would send the commands again.
                 if link.health == Health::Unknown {
                     link.health = Health::Alive;
                 }

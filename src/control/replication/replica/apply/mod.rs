@@ -81,8 +81,8 @@ impl std::fmt::Display for FollowError {
 }
 
 impl FollowError {
-    /// Whether writes of the replica's own clients can have caused it. They cannot if a command or one of its arguments
-    /// is not understood.
+    /// Returns whether the error can result from writes by the replica's own clients. It cannot if the command or one
+    /// of its arguments was not understood.
     pub(crate) fn may_depend_on_data(&self) -> bool {
         matches!(self, FollowError::Failed { error, .. } if replay::may_depend_on_data(error.as_bytes()))
     }
@@ -294,7 +294,8 @@ impl Applier {
             stream.consume();
             self.taken = stream.offset();
             if let Some(last) = self.outstanding.back_mut() {
-                // The unit may have gone to another batch, but only the total matters.
+                // Charge the bytes to the newest batch. The unit may have gone to another one, but only the total
+                // matters.
                 last.bytes += bytes;
                 self.in_flight_bytes += bytes;
             }
@@ -446,7 +447,7 @@ impl Applier {
         self.open_batch(start, shard);
         let Some((number, batch)) = &mut self.open[shard] else { return };
         for (args, database) in block.commands() {
-            // `place_block` has just looked it up.
+            // The lookup cannot fail: `place_block` has just done the same one.
             if let Some(command) = self.commands.lookup(&args) {
                 batch.push(origin(*number, database), command, &args, None);
             }
@@ -536,7 +537,8 @@ impl Applier {
         if !message.starts_with(b"OOM ") {
             let error = message.escape_ascii().to_string();
             let failure = FollowError::Failed { command: command.to_owned(), error };
-            // A failure that a writable replica tolerates must not hide one that it does not.
+            // Keep the first failure, unless it is of a kind that a writable replica tolerates: that must not hide a
+            // later, fatal one.
             if self.failure.as_ref().is_none_or(|first| first.may_depend_on_data() && !failure.may_depend_on_data()) {
                 self.failure = Some(failure);
             }
