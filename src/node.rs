@@ -2,6 +2,9 @@
 //!
 //! Opens the listeners, starts one executor per shard plus the control executor, adds shards on request, and waits for
 //! all executors to exit.
+//!
+//! Applies the start-up directives, such as `dir`, `shards`, `pin`, `io-driver` and `rename-command`, and lowers
+//! `maxclients` to fit the limit on open files.
 
 use std::ops::Range;
 use std::process::ExitCode;

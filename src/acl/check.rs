@@ -1,4 +1,5 @@
-//! ACL permission checks: whether a user may run a command with given arguments, and the error if not.
+//! ACL permission checks: whether a user may run a command with given arguments, and the text of the NOPERM error if
+//! not. `shard/pipeline/admission/acl.rs` calls them.
 
 use std::collections::BTreeSet;
 

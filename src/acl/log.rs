@@ -1,4 +1,4 @@
-//! ACL LOG: recent denials, with identical denials merged into one entry.
+//! ACL LOG: recent denials, up to `acllog-max-len`, with identical denials merged into one entry.
 //!
 //! Each shard has its own log, so recording a denial needs no cross-shard traffic. ACL LOG merges the shards' logs into
 //! the node's log.

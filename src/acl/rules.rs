@@ -1,4 +1,5 @@
 //! Compiles ACL rules into a user. The rules come from ACL SETUSER, a `user` directive or a line of the ACL file.
+//! `acl-pubsub-default` decides the initial channel permissions.
 
 use super::limits::MAX_RULES;
 use super::selector::Selector;

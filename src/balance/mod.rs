@@ -1,5 +1,5 @@
 //! The load balancer: decides how many shards are active and which slots each one owns. `README.md` has the rationale
-//! and the measurements.
+//! and the measurements. `shard/rebalance/coordinator/balancing.rs` drives the balancer.
 //!
 //! A model of the measured load predicts the best shard count. Measurements correct the prediction while the load is
 //! new. After that, only a large predicted gain causes a change.

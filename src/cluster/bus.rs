@@ -1,4 +1,5 @@
-//! Cluster bus links, and the per-node timer that decides when to connect, ping, drop a link or suspect the node.
+//! Cluster bus links, and the per-node timer that decides when to connect, ping (`cluster-ping-interval`), drop a link
+//! or suspect the node. The sockets are in `control/cluster/bus.rs`.
 //!
 //! Invariants
 //! - A node has at most one outgoing and one incoming link. Both refer to it in their `node` field.

@@ -1,4 +1,5 @@
-//! The CLUSTER and DEBUG subcommands that read or change the node table.
+//! The CLUSTER and DEBUG subcommands that read or change the node table, such as MEET, FORGET, REPLICATE and RESET.
+//! `shard/server/cluster.rs` answers those about keys.
 //!
 //! A command that fails changes nothing. Error texts match Redis and Valkey.
 

@@ -1,4 +1,5 @@
-//! Failover elections: how a replica requests votes to replace its primary, and how primaries vote.
+//! Failover elections: whether a replica may replace its primary (`cluster-replica-validity-factor`,
+//! `cluster-replica-no-failover`), how it requests votes, and how primaries vote.
 //!
 //! Invariants
 //! - A voter votes at most once per epoch, and sends the vote only after saving it to disk.

@@ -1,4 +1,5 @@
-//! Failure detection, and the resulting `cluster_state`.
+//! Failure detection (`cluster-node-timeout`, `cluster-refused-after`), and the resulting `cluster_state`
+//! (`cluster-require-full-coverage`). `shard/cluster/route.rs` replies CLUSTERDOWN.
 //!
 //! A node is suspected (PFAIL) when it has been silent for the node timeout, and has failed (FAIL) when a majority of
 //! the voters suspect it. Silence counts from the last message received. A node always gets half the timeout to answer

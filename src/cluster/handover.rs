@@ -1,4 +1,4 @@
-//! Planned failovers: CLUSTER FAILOVER, and the hand-over before a shutdown.
+//! Planned failovers: CLUSTER FAILOVER (`cluster-manual-failover-timeout`), and the hand-over before a shutdown.
 //!
 //! A manual failover loses no acknowledged write. The primary pauses writes and reports its final offset. The replica
 //! requests votes only when it has that offset in memory and in its append-only file. The primary stays paused for

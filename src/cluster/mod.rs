@@ -1,4 +1,5 @@
 //! Redis Cluster: the node table, the bus protocol and failover, as a state machine without sockets, files or a clock.
+//! `control/cluster/mod.rs` drives it. This file applies the `cluster-announce-*` directives.
 //!
 //! [`Cluster`] takes events with the current time, and returns actions and its next deadline (`interface.rs`).
 //! `README.md` describes the protocol.

@@ -1,4 +1,5 @@
-//! Reads and writes nodes.conf, whose line format is shared with CLUSTER NODES.
+//! Parses and formats nodes.conf, whose line format is shared with CLUSTER NODES. `control/cluster/nodes_file.rs` saves
+//! it to disk.
 //!
 //! Files of Redis 7, Redis 8 and Valkey can be read, and those servers can read Basalt's files. They reject unknown
 //! auxiliary fields, so only the fields of Redis 7.2 are written. Host names passed to CLUSTER MEET go into the `vars`

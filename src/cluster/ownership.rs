@@ -1,4 +1,5 @@
-//! Slot ownership and replication roles: slot claims, configuration epochs and this node's role changes.
+//! Slot ownership and replication roles: slot claims, configuration epochs and this node's role changes. Includes
+//! replica migration to a primary without replicas (`cluster-allow-replica-migration`, `cluster-migration-barrier`).
 //!
 //! Apart from commands, a slot changes its owner only through a claim with a greater configuration epoch, or after the
 //! owner has given it up.

@@ -1,5 +1,5 @@
 //! Blocking commands: the interface between handlers such as BLPOP, BZPOPMIN and XREAD BLOCK and the shard that runs
-//! them.
+//! them. Waiting and timeouts are in `shard/transactions/blocking.rs`.
 //!
 //! A blocking handler checks its keys in order ([`Ctx::candidates`]) and takes what it finds. If it finds nothing, it
 //! calls [`Ctx::block`] and returns without a reply. When one of the keys may be ready, the handler is called again for

@@ -1,4 +1,4 @@
-//! Error replies of commands. The texts match Redis's byte for byte, because clients match on them.
+//! Error replies of commands, such as WRONGTYPE. The texts match Redis's byte for byte, because clients match on them.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,5 @@
-//! `notify-keyspace-events`: which event classes are published, and whether on keyspace or keyevent channels.
+//! Parses and prints the flags of `notify-keyspace-events`: the event classes, and keyspace or keyevent channels.
+//! `shard/push/pubsub/publish.rs` applies them.
 
 use super::fields::Field;
 use super::values::Setting;

@@ -1,4 +1,5 @@
-//! CONFIG GET and CONFIG SET, implemented as functions on a `Config`.
+//! CONFIG GET and CONFIG SET, implemented as functions on a `Config`. Refuses invalid values, immutable directives and
+//! protected ones (`enable-protected-configs`). `shard/server/reconfigure.rs` applies the result to the node.
 
 use std::collections::BTreeMap;
 

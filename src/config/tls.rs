@@ -1,5 +1,5 @@
-//! Settings derived from the `tls-*` directives. `shard/server/reconfigure.rs` reloads certificate files when they
-//! change.
+//! Settings derived from the `tls-*` directives, such as which links use TLS (`tls-replication`, `tls-cluster`).
+//! `net/tls/` implements TLS, and `shard/server/reconfigure.rs` reloads certificate files when they change.
 
 use super::directives::Config;
 use super::fields::TlsAuthClients;

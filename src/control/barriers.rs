@@ -1,4 +1,4 @@
-//! The queue of barriers: work that all shards do at one logical moment.
+//! The queue of barriers: work that all shards do at one logical moment. `shard/replication/barrier.rs` runs each one.
 //!
 //! Invariants
 //! - One barrier runs at a time, in request order.

@@ -1,4 +1,5 @@
 //! Role changes: which primary the node is about to follow, and the queue of changes that wait for their turn.
+//! `shard/replication/role_change.rs` runs each change.
 //!
 //! A change has three steps, each requested by the shard that runs it: `begin_change` closes the link to the old
 //! primary, `change_role` follows the shards' switch, and `end_change` starts the next queued change.

@@ -1,5 +1,6 @@
 //! Graceful shutdown on SIGTERM, SIGINT or SHUTDOWN, as in Redis 7.0 and later: pause writers, let replicas catch up,
-//! write the files, then exit.
+//! write the files, then exit. Applies `shutdown-timeout`, `shutdown-on-sigterm`, `shutdown-on-sigint` and
+//! `cluster-failover-on-sigterm`. The command and the shards' exit are in `shard/server/shutdown.rs`.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

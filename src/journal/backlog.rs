@@ -1,5 +1,5 @@
-//! The replication backlog: the end of the stream, kept for replicas that reconnect and for connected replicas that
-//! lag.
+//! The replication backlog (`repl-backlog-size`): the end of the stream, kept for replicas that reconnect and for
+//! connected replicas that lag.
 //!
 //! All replicas and the backlog share the same bytes. Full blocks are reference-counted, so unread data takes memory
 //! only once, however many replicas are slow.

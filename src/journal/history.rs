@@ -1,4 +1,5 @@
-//! Replication IDs and offsets, as PSYNC (version 2) compares them.
+//! Replication IDs and offsets, as PSYNC (version 2) compares them. `control/replication/primary/join.rs` answers the
+//! PSYNC.
 //!
 //! [`History::can_continue`] decides between a partial and a full resync.
 //!

@@ -1,5 +1,5 @@
 //! A log of key changes made by commands, expiry and eviction. It feeds WATCH, client-side caching, keyspace events and
-//! blocked clients.
+//! blocked clients. `shard/data/key_changes.rs` acts on the records.
 //!
 //! When disabled, it costs one branch per change. When enabled, it records each change with its key, in order, and the
 //! shard drains it after every command. Its length is therefore bounded by what one command touches plus what one

@@ -1,4 +1,4 @@
-//! Running as a service: signals, daemonizing, the PID file, and notifying the service manager.
+//! Running as a service: signals, `daemonize`, `pidfile`, and notifying the service manager (`supervised`).
 //!
 //! Invariants
 //! - `daemonize` runs while the process is single-threaded, because a fork would lose other threads.

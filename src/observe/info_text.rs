@@ -1,4 +1,4 @@
-//! Formats the text of each INFO section.
+//! Formats the text of each INFO section. `shard/server/info.rs` collects the values.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Logging: writes `tracing` events in Redis's log format to standard output or a file.
+//! Logging (`loglevel`, `logfile`): writes `tracing` events in Redis's log format to standard output or a file.
 //!
 //! ```text
 //! PID:ROLE DD Mon YYYY HH:MM:SS.mmm LEVEL message

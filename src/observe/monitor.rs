@@ -1,4 +1,4 @@
-//! Formats the lines that MONITOR sends.
+//! Formats the lines that MONITOR sends. `shard/push/monitor.rs` delivers them.
 
 use std::io::Write;
 

@@ -1,5 +1,6 @@
 //! Decides when the append-only file is written and synced (`appendfsync`). It follows the journal's stream and submits
-//! jobs to the I/O threads.
+//! jobs to the I/O threads. `control/persistence/aof.rs` drives the writer, and `shard/data/fsync_gate.rs` holds
+//! replies back under `always`.
 //!
 //! Invariants
 //! - The file holds all bytes of the stream from its base's position on, in order.

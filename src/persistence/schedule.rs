@@ -1,4 +1,5 @@
 //! Decides when a snapshot (`save`) or an AOF rewrite (`auto-aof-rewrite-*`) is due, and when a failed one is retried.
+//! `control/persistence/schedule.rs` starts the work.
 //!
 //! The rules are Redis's. Time is an input.
 

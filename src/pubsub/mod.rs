@@ -1,4 +1,5 @@
 //! Pub/Sub subscriptions as one shard sees them: its own subscribers, and the subscriber counts of the other shards.
+//! The commands are in `shard/server/pubsub.rs`, and delivery is in `shard/push/pubsub/`.
 //!
 //! Invariants
 //! - Every subscription is held by its client's shard. The other shards know only the count per name.

@@ -1,4 +1,5 @@
-//! The SCRIPT and FUNCTION subcommands that do not involve a running script. Each one is atomic.
+//! The SCRIPT and FUNCTION subcommands that do not involve a running script, such as LOAD and FLUSH. Each one is
+//! atomic. KILL and STATS are in `shard/scripts/admin.rs`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

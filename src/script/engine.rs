@@ -1,4 +1,5 @@
-//! The Lua interpreter of one shard, with compiled copies of the registry's scripts and libraries.
+//! The Lua interpreter of one shard, with compiled copies of the registry's scripts and libraries. EVALSHA gets
+//! NOSCRIPT here if `registry.rs` lacks the script.
 
 use std::ffi::c_int;
 use std::rc::Rc;

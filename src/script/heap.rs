@@ -1,4 +1,4 @@
-//! The allocator of a Lua state. It tracks memory, enforces the limit and requests checkpoints.
+//! The allocator of a Lua state. It tracks memory, enforces `script-max-memory` and requests checkpoints.
 //!
 //! Lua 5.1 cannot collect garbage during an allocation, so an allocation may exceed the limit. The count hook then
 //! fires at the next instruction, collects garbage, and ends the script if live data is above the limit.

@@ -1,4 +1,5 @@
-//! The script bodies and function libraries that all shards share.
+//! The script cache and the function libraries, which all shards share. Evicts cached scripts to make room for new
+//! ones.
 //!
 //! A shard that has compiled a script uses it without taking the lock. It only checks whether the script was removed,
 //! and updates the last-use time only if a script has been added since the last use.

@@ -1,4 +1,5 @@
-//! The SENTINEL command, and a Sentinel's replies to INFO and ROLE.
+//! The SENTINEL command with its errors (NOQUORUM, NOGOODSLAVE, INPROG), and a Sentinel's replies to INFO and ROLE.
+//! SET, CONFIG and DEBUG are in `runtime_config.rs`, and `planned.rs` carries out FAILOVER.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,5 @@
-//! The failover state machine, from agreement that the primary is down to the switch to a new primary.
+//! The failover state machine, from agreement that the primary is down to the switch to a new primary
+//! (`+switch-master`). Applies `failover-timeout` and `parallel-syncs`.
 //!
 //! The leader of an epoch asks all replicas for their offsets, promotes the best one, points the other replicas and the
 //! old primary at it, and announces the result. [`super::selection`] chooses the replica. [`super::planned`] describes

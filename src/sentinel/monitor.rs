@@ -1,4 +1,6 @@
-//! Periodic monitoring of every instance: connects, sends PING, INFO and hello messages, and detects failures.
+//! Periodic monitoring of every instance: connects, sends PING, INFO and hello messages, and detects failures: `+sdown`
+//! after `down-after-milliseconds` or `refused-after-milliseconds`, and `+odown` at the quorum. `replies.rs` handles
+//! the answers.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,7 @@
 //! Handles replies and messages from nodes and other Sentinels: ping replies, INFO and hello messages.
+//!
+//! Discovers replicas and Sentinels, adopts newer configurations, and repoints nodes that have the wrong role or
+//! primary (`+convert-to-slave`, `+fix-slave-config`).
 
 use super::address::Address;
 use super::failover::Stage;

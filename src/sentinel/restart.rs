@@ -1,4 +1,5 @@
-//! Detects a primary that has restarted without its data. It looks healthy, and its replicas would copy the loss.
+//! Detects a primary that has restarted without its data. It looks healthy, and its replicas would copy the loss. A
+//! replica's own protection is `control/replication/replica/guard/mod.rs`.
 //!
 //! Invariants
 //! - Such a primary counts as down while a promotable node still has the data.

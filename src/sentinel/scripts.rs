@@ -1,4 +1,5 @@
-//! The queue of notification and reconfiguration scripts, with retries and a limit on run time.
+//! The queue of calls to `notification-script` and `client-reconfig-script`, with retries and a limit on run time.
+//! `driver.rs` starts the processes.
 
 use super::{Action, Level, Sentinel};
 

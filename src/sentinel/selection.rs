@@ -1,4 +1,4 @@
-//! Selects the replica to promote.
+//! Selects the replica to promote, by the state of its data, `replica-priority` and its offset.
 //!
 //! Invariants
 //! - An unplanned failover ranks by reports requested after the election, provided that any arrives.

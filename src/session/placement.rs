@@ -1,5 +1,6 @@
 //! Connection placement: a pure function with which each shard decides which of its connections to move to other
-//! shards.
+//! shards. `shard/rebalance/client_moves.rs` moves them, and `shard/clients/accepting.rs` chooses a connection's first
+//! shard.
 //!
 //! The rules, in order of precedence:
 //! 1. An inactive shard gives away all its connections.

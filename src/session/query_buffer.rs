@@ -1,5 +1,5 @@
 //! The query buffer: a client's input that has not been executed yet. Consuming bytes from the front copies nothing, so
-//! a long pipeline can run in many short turns.
+//! a long pipeline can run in many short turns. `shard/clients/input.rs` enforces `client-query-buffer-limit`.
 
 use std::ops::{Deref, Range};
 

@@ -1,4 +1,5 @@
-//! Client-side caching (CLIENT TRACKING): which clients must be notified when a key changes.
+//! Client-side caching (CLIENT TRACKING): which clients must be notified when a key changes. This folder has the
+//! tables. `shard/push/tracking/` fills them and sends the invalidations.
 //!
 //! Invariants
 //! - Each shard tracks the keys that it owns: their readers ([`Table`]), and the broadcast prefixes ([`Prefixes`],

@@ -1,4 +1,5 @@
-//! WATCH: the versions of watched keys, kept on the shard that owns them.
+//! WATCH: the versions of watched keys, kept on the shard that owns them. A write marks a key as modified here, through
+//! `shard/data/key_changes.rs`. The WATCH and UNWATCH commands are in `shard/transactions/watch.rs`.
 //!
 //! A client stores a key's version when it starts watching, and EXEC (`shard/transactions/multi.rs`) compares the
 //! versions while holding the keys' locks. Versions come from one counter per shard, so a key that is unwatched and

@@ -1,4 +1,5 @@
 //! Slot imports and key removals in progress on a primary, as recorded in its replication stream or append-only file.
+//! `control/cluster/migration/inherited.rs` acts on the record.
 //!
 //! A replica hides the keys of such imports. If it is promoted, it removes them and finishes the removals.
 //!

@@ -1,4 +1,5 @@
 //! Atomic slot migration: slots move to another node as a snapshot, the writes that follow it, and one hand-over.
+//! `control/cluster/migration/mod.rs` drives it. Key-by-key migration is `shard/server/migrate/mod.rs`.
 //!
 //! The source connects to the target's client port and speaks Valkey 9's `CLUSTER SYNCSLOTS`, so either side may be a
 //! Valkey node:

@@ -1,4 +1,4 @@
-//! Argument parsing and reply formatting for the CLIENT commands and HELLO.
+//! Argument parsing and reply formatting for the CLIENT commands and HELLO (NOPROTO).
 //!
 //! `shard/` owns the connections and executes the requests parsed here. For CLIENT LIST and CLIENT KILL it builds a
 //! [`ClientInfo`] per connection, possibly on several shards.

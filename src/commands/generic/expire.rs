@@ -1,4 +1,4 @@
-//! Key expiry commands: the EXPIRE and TTL families.
+//! Key expiry commands: the EXPIRE and TTL families. `keyspace/expiry.rs` removes expired keys.
 
 use crate::commands::error::c_string;
 use crate::commands::options::{TimeForm, int};

@@ -1,4 +1,4 @@
-//! Commands that copy or serialize values: COPY, DUMP, RESTORE.
+//! Commands that copy or serialize values: COPY, DUMP, RESTORE (BUSYKEY).
 
 use super::SAME_OBJECT;
 use crate::commands::options::{database, int};

@@ -1,4 +1,5 @@
 //! The sockets of the cluster bus. Translates socket events into events for the cluster state machine.
+//! `src/cluster/bus.rs` decides when to connect and ping.
 //!
 //! Invariants
 //! - Each link of the state machine has one socket here. No event is reported for a link after it has ended.

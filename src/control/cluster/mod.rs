@@ -1,5 +1,5 @@
 //! The driver of the cluster state machine: the bus, `nodes.conf`, the clock, and applying changes to the shards and
-//! replication.
+//! replication. Applies `cluster-config-file` and `cluster-port`.
 //!
 //! Invariants
 //! - Shards get a new topology first, then the matching role. Only then do paused writes resume.

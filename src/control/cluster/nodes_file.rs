@@ -1,4 +1,5 @@
-//! Writes `nodes.conf` on a dedicated thread, so that a slow disk does not stall the bus.
+//! Writes `nodes.conf` on a dedicated thread, so that a slow disk does not stall the bus. `cluster/nodes_conf.rs` has
+//! the format.
 //!
 //! Invariants
 //! - The file is replaced atomically. After a crash it is either the old or the new version.

@@ -1,5 +1,6 @@
-//! Drives the [`AofWriter`]: turns it on and off, feeds it the stream, and reports to shards and replicas how much is
-//! on disk.
+//! Drives the [`AofWriter`]: turns it on and off (`appendonly`), feeds it the stream, and reports to shards and
+//! replicas how much is on disk. Applies `no-appendfsync-on-rewrite` and `aof-timestamp-enabled`. The writer,
+//! `persistence/aof_writer.rs`, implements `appendfsync`.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! FLUSHALL: replaces `dump.rdb` with an empty snapshot before the command is answered.
+//! FLUSHALL: replaces `dump.rdb` with an empty snapshot before the command is answered. `shard/server/keys.rs` removes
+//! the keys.
 //!
 //! The file needs no cut of the keyspace, so it does not wait for a rewrite, a full sync, or the locks of the MULTI
 //! block or script that called FLUSHALL.

@@ -1,4 +1,5 @@
-//! Saving and loading on the control executor: `dump.rdb` and the append-only file.
+//! Saving and loading on the control executor: `dump.rdb` and the append-only file. Reports disk errors to the shards
+//! (`stop-writes-on-bgsave-error`), which reply MISCONF in `shard/pipeline/admission/node_state.rs`.
 //!
 //! Invariants
 //! - Snapshots and the append-only file are written and synced on other threads. Only writing clients wait for them:

@@ -1,4 +1,5 @@
-//! Saves a snapshot to a file: `dump.rdb`, or the base of an append-only file.
+//! Saves a snapshot to a file: `dump.rdb` (`dbfilename`), or the base of an append-only file. Applies `rdbchecksum` and
+//! `rdb-save-incremental-fsync`. `schedule.rs` decides when a save starts.
 //!
 //! Invariants
 //! - Only one save runs at a time, and none while the shards produce a snapshot for replicas.

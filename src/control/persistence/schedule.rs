@@ -1,5 +1,5 @@
-//! Starts saves and AOF rewrites: on a client's command, at a save point, after growth, or as a retry.
-//! `src/persistence/schedule.rs` has the rules for when one is due.
+//! Starts saves and AOF rewrites: on SAVE, BGSAVE or BGREWRITEAOF, at a save point, after growth, or as a retry.
+//! `src/persistence/schedule.rs` has the rules for when one is due, and `saving.rs` writes the file.
 //!
 //! Invariants
 //! - No snapshot starts while another one runs or while the data set is being loaded.

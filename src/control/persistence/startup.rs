@@ -1,4 +1,9 @@
-//! Finds the files that a node loads at start-up. Runs before the executors start.
+//! Chooses the files that a node loads at start-up, and locks them. Runs before the executors start, and
+//! `restore/mod.rs` then loads the files.
+//!
+//! With `appendonly yes`, an existing append-only file (`appenddirname`) wins over the RDB file (`dbfilename`), even a
+//! newer one. If there is none, the RDB file becomes the base of a new one. With `appendonly no`, only the RDB file is
+//! loaded.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};

@@ -1,4 +1,6 @@
-//! Eviction under `maxmemory`: Redis's eight policies, its access clocks, and sampling with a pool of candidates.
+//! Picks the key to evict: Redis's eight values of `maxmemory-policy`, its access clocks (`lfu-log-factor`,
+//! `lfu-decay-time`), and sampling with a pool of candidates (`maxmemory-samples`). `shard/data/eviction.rs` decides
+//! when to evict.
 //!
 //! Under an LFU policy, an entry's 24-bit clock holds the minute of the last access (16 bits) and a logarithmic access
 //! counter (8 bits). Under other policies it holds the second of the last access. As in Redis, they wrap after 45 and

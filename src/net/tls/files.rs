@@ -1,4 +1,4 @@
-//! Loads certificates and private keys from PEM files.
+//! Loads certificates and private keys from PEM files, such as `tls-cert-file` and `tls-key-file`.
 
 use std::ffi::OsStr;
 use std::fmt::Display;

@@ -1,5 +1,5 @@
-//! Verifies peer certificates. A peer is trusted if its chain leads to a configured authority. As in Redis, host names
-//! are not checked.
+//! Verifies peer certificates, and requests them from clients (`tls-auth-clients`). A peer is trusted if its chain
+//! leads to an authority in `tls-ca-cert-file` or `tls-ca-cert-dir`. As in Redis, host names are not checked.
 //!
 //! rustls verifies the chain, except for two kinds of certificates that it rejects but that are common with Redis:
 //! - a self-signed certificate that is itself among the trusted certificates (`openssl req -x509`)

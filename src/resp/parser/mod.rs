@@ -1,4 +1,5 @@
-//! The request parser: a resumable parser for multibulk and inline commands that works in the receive buffer.
+//! The request parser: a resumable parser for multibulk and inline commands that works in the receive buffer. Malformed
+//! input, or an argument above `proto-max-bulk-len`, is a "Protocol error". `shard/pipeline/parse.rs` sets the limits.
 //!
 //! Invariants
 //! - The arguments are spans into the input, which the caller passes from the command's first byte on every call. No

@@ -1,4 +1,5 @@
-//! Accepting connections: `maxclients`, protected mode, and the choice of the shard that serves a new client.
+//! Accepting connections: `maxclients`, `protected-mode` (DENIED), and the choice of the shard that serves a new
+//! client. `shard/rebalance/client_moves.rs` may move the client later.
 
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;

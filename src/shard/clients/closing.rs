@@ -1,4 +1,5 @@
-//! Closing connections: on request, after `timeout`, or when the peer has gone without an event.
+//! Closing connections: on request, when a client has been idle for `timeout`, or when the peer has gone without an
+//! event.
 
 use std::os::fd::RawFd;
 

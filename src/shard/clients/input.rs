@@ -1,4 +1,7 @@
 //! Client input: passes received bytes to the pipeline, and decides when and how a socket receives more.
+//!
+//! Closes a client whose unexecuted input and MULTI queue exceed `client-query-buffer-limit`. The buffer itself is
+//! `session/query_buffer.rs`.
 
 use tracing::warn;
 

@@ -1,5 +1,6 @@
 //! The node's listening sockets: the `bind` addresses with `port` and `tls-port`, shared by all shards; one port per
-//! shard with `core-endpoints`; and a UNIX socket. Connections are accepted or refused in `accepting.rs`.
+//! shard with `core-endpoints`; and `unixsocket` with `unixsocketperm`. Applies `tcp-backlog` and `tcp-keepalive`.
+//! Connections are accepted or refused in `accepting.rs`.
 //!
 //! A configuration change opens missing listeners and closes unwanted ones. The rest are untouched, so clients that
 //! connect meanwhile are not refused.

@@ -1,5 +1,6 @@
 //! Clients of a TLS port. Each counts as a client from its arrival, so `maxclients` also bounds the handshakes in
-//! progress.
+//! progress. With `tls-auth-clients-user`, the client's certificate logs it in. `net/tls/verify.rs` verifies the
+//! certificate.
 
 use std::fmt::Display;
 use std::io;

@@ -1,5 +1,6 @@
 //! The cluster redirection rules and their replies (MOVED, ASK, TRYAGAIN, CROSSSLOT, CLUSTERDOWN), as functions of a
-//! topology. Their order and error texts match Redis and Valkey.
+//! topology. Their order and error texts match Redis and Valkey. Applies `cluster-allow-reads-when-down`,
+//! `cluster-allow-pubsubshard-when-down` and `cluster-preferred-endpoint-type`. `checks.rs` calls the rules.
 
 use std::sync::{Arc, LazyLock};
 

@@ -1,5 +1,5 @@
-//! Schedules background work: active expiry (`keyspace/expiry.rs`), lazy freeing, memory compaction, statistics, and
-//! the sweep for idle and dead clients (`shard/clients/closing.rs`).
+//! Schedules background work (`hz`): active expiry (`active-expire-effort`, `keyspace/expiry.rs`), lazy freeing, memory
+//! compaction, statistics, and the sweep for idle and dead clients (`shard/clients/closing.rs`).
 //!
 //! Each job runs as a task in the background queue and yields after a bounded amount of work.
 

@@ -1,4 +1,5 @@
-//! Eviction: enforces `maxmemory` as one budget for the whole node.
+//! Eviction: enforces `maxmemory` as one budget for the whole node, replies OOM when there is no room, and applies
+//! `replica-ignore-maxmemory`. `keyspace/eviction/mod.rs` picks the keys by `maxmemory-policy`.
 //!
 //! Before each command, a shard compares the process's exact memory use with the limit. Above it, the shard evicts a
 //! bounded number of its own keys, and asks fuller shards to do their share so that a skewed keyspace is not evicted

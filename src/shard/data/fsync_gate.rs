@@ -1,4 +1,5 @@
 //! Holds replies back until the writes they reveal are fsynced to the append-only file (`appendfsync always`).
+//! `persistence/aof_writer.rs` decides when to sync.
 //!
 //! Invariants
 //! - No client sees a write, its own or another's, before it is on disk.

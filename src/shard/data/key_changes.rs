@@ -1,4 +1,6 @@
-//! Key-change hooks (WATCH, tracking, blocked clients, keyspace events), run on the shard that owns the keys.
+//! Key-change hooks, run on the shard that owns the keys. A change marks the key for WATCH (`transaction/watch.rs`),
+//! invalidates it for CLIENT TRACKING, wakes blocked clients, and raises a keyspace notification, which
+//! `shard/push/pubsub/publish.rs` filters and publishes.
 //!
 //! While any hook is active, the keyspace records each change. The records are processed in order after the command
 //! that made them.

@@ -1,5 +1,8 @@
 //! One shard's data: runs commands on its keys, logs their writes, and handles expiry, eviction, snapshots and loading.
 //!
+//! Passes the encoding thresholds, such as `hash-max-listpack-entries` and `set-max-intset-entries`, to the value types
+//! in `types/`, which do the conversions.
+//!
 //! Invariants
 //! - A command touches only this shard's keys and the keys checked out for it.
 //! - A command's changes are in the log when it returns.

@@ -1,4 +1,5 @@
-//! Produces this shard's part of a snapshot and streams it to the control executor.
+//! Produces this shard's part of a snapshot and streams it to the control executor. Applies `rdbcompression`.
+//! `keyspace/snapshot/mod.rs` keeps the data as of the cut, and `snapshot/assembly.rs` joins the parts.
 //!
 //! A dedicated task serialises segments and sends chunks, with a bounded amount of work between two ticks. While
 //! commands arrive, it sleeps between turns, leaving most of the time to them and to the threads that send or load the

@@ -1,4 +1,5 @@
 //! This shard's write log: what is appended to it, and when it is sent to the control executor.
+//! `commands/propagation/mod.rs` decides the form in which a command reaches replicas and the append-only file.
 //!
 //! A command is logged as soon as it has run. A block is logged when all of it has run, under its locks. The open batch
 //! is closed just before any output of the tick leaves this shard (see [`crate::journal::log`]).

@@ -1,4 +1,6 @@
-//! Per-shard command metrics: durations, counts, command logs, hot keys, slot statistics and the latency monitor.
+//! Per-shard command metrics: durations, counts, command logs (`slowlog-log-slower-than`, `commandlog-*`), hot keys,
+//! slot statistics (`cluster-slot-stats-enabled`), `latency-tracking` and the latency monitor. This file decides what
+//! is recorded, and `observe/` stores and formats it.
 //!
 //! Command logs, hot keys, slot statistics and the latency monitor together cost a command one comparison,
 //! [`Metrics::observes`]. While sizes are logged, or hot keys or slots are tracked, it is true for every command. The

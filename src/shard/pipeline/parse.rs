@@ -1,4 +1,6 @@
 //! Parsing: cuts a client's input into commands and executes them one by one, until the client pauses or its turn ends.
+//!
+//! Sets the limits `proto-max-bulk-len` and `proto-inline-max-size` for the parser, `resp/parser/mod.rs`.
 
 use super::Step;
 use super::lookahead::Known;

@@ -1,4 +1,5 @@
 //! MONITOR: every shard formats its clients' commands and sends them to the shards that have a monitor.
+//! `observe/monitor.rs` has the line format.
 //!
 //! Each shard knows every shard's number of monitors. While there are none, a command pays one branch.
 

@@ -1,4 +1,5 @@
-//! Moves live connections between shards. [`placement`] chooses the connections and their destinations.
+//! Moves live connections between shards. [`placement`] (`session/placement.rs`) chooses the connections and their
+//! destinations, when `coordinator/balancing.rs` requests it.
 //!
 //! A move pauses the client between two commands and stops its receive. Once every reply is sent, the socket, the
 //! session and the unparsed input travel in one message. A move is cancelled when it has stalled for

@@ -1,4 +1,5 @@
 //! The virtual client: applies the cross-shard commands of a primary's stream, as a client of the first shard.
+//! `control/replication/replica/apply/mod.rs` dispatches the stream.
 //!
 //! It has no socket. The control executor sends it commands only when everything before them has been applied, and
 //! continues when the virtual client reports that it is done.

@@ -1,4 +1,5 @@
-//! A barrier across all shards, used to start a snapshot or change the node's role.
+//! A barrier across all shards, used to start a snapshot or change the node's role. `control/barriers.rs` queues the
+//! requests.
 //!
 //! It runs on the first shard, as a task that locks every key on every shard, so no command changes data meanwhile. An
 //! eviction already in progress could still write to the log. The log is therefore held, and such writes count as after

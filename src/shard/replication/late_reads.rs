@@ -1,4 +1,5 @@
-//! Read ordering on a replica: a client's read sees every write that reached the node before it.
+//! Read ordering on a replica: a client's read sees every write that reached the node before it. The control executor's
+//! side is `control/replication/replica/late_reads.rs`.
 //!
 //! With single-threaded servers, a client that writes to a primary and then reads from its replica sees the write. Here
 //! the control executor receives the stream, and may still be waking up when the read arrives. A shard woken by a read

@@ -1,4 +1,4 @@
-//! Role changes, by REPLICAOF or by a failover.
+//! Role changes, by REPLICAOF or by a failover. `control/roles.rs` has the control executor's steps.
 //!
 //! First the link to the old primary ends and everything received over it is applied. Then all shards take the new role
 //! at the same moment, and finally the control executor does. Concurrent changes run one after the other.

@@ -1,5 +1,5 @@
-//! The node-wide parts of SCRIPT and FUNCTION: KILL and STATS query all shards, and library changes are written to the
-//! log.
+//! The node-wide parts of SCRIPT and FUNCTION: KILL (NOTBUSY) and STATS query all shards, and library changes are
+//! written to the log. The other subcommands are in `script/commands.rs`.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
 //! The scripts that are waiting or suspended on one shard, as SCRIPT KILL, FUNCTION STATS and CLIENT PAUSE see them.
+//! Decides whether a script is UNKILLABLE.
 
 use std::ops::{Index, IndexMut};
 use std::time::{Duration, Instant};

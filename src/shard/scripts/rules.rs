@@ -1,4 +1,5 @@
-//! The checks on a script: whether it may start in the node's current state, and which commands it may call.
+//! The checks on a script: whether it may start in the node's current state (flags such as `no-writes` and
+//! `allow-oom`), and which commands it may call.
 
 use super::footprint::Footprint;
 use super::invocation::Invocation;

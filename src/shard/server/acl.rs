@@ -1,5 +1,5 @@
 //! The ACL command family. User changes work like configuration changes: they are serialised on the first shard, and
-//! reach every shard before the reply is sent.
+//! reach every shard before the reply is sent. Permissions are enforced in `shard/pipeline/admission/acl.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;

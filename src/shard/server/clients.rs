@@ -1,4 +1,5 @@
 //! The CLIENT command family, plus READONLY and READWRITE. Subcommands about other clients query every shard.
+//! `shard/clients/pauses.rs` enforces CLIENT PAUSE, and `tracking.rs` has CLIENT TRACKING.
 
 use std::rc::Rc;
 

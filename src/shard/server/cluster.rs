@@ -1,5 +1,5 @@
-//! The CLUSTER command family. Shards answer the subcommands about keys, and the cluster state machine answers the
-//! rest. A single node with `core-endpoints` presents each of its shards as a node.
+//! The CLUSTER command family. Shards answer the subcommands about keys, and the cluster state machine
+//! (`cluster/commands.rs`) answers the rest. A single node with `core-endpoints` presents each of its shards as a node.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;

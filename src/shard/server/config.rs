@@ -1,4 +1,5 @@
-//! CONFIG GET, SET, REWRITE and RESETSTAT. A change reaches every shard before the reply is sent.
+//! The CONFIG command: GET, SET, REWRITE and RESETSTAT. A change reaches every shard before the reply is sent.
+//! `config/get_set.rs` validates it, and `reconfigure.rs` applies it.
 
 use std::rc::Rc;
 

@@ -1,4 +1,5 @@
 //! HOTKEYS. Its subcommands run under the configuration lock, so that all shards count for the same START.
+//! `observe/hotkeys/` does the counting.
 
 use std::hash::RandomState;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! INFO and MEMORY: combines the reports of all shards into one view of the node.
+//! INFO and MEMORY: combines the reports of all shards into one view of the node. `observe/info_text.rs` formats the
+//! fields of INFO, and `observe/memory.rs` the MEMORY replies.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,5 @@
-//! Commands on the whole keyspace: DBSIZE, SCAN, KEYS, RANDOMKEY, FLUSHALL, FLUSHDB.
+//! Commands on the whole keyspace: DBSIZE, SCAN, KEYS, RANDOMKEY, FLUSHALL and FLUSHDB (`lazyfree-lazy-user-flush`).
+//! `control/persistence/flushall.rs` empties the RDB file.
 
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! SLOWLOG, COMMANDLOG and LATENCY. Each shard keeps its own log, and a query merges them.
+//! The SLOWLOG, COMMANDLOG and LATENCY commands. Each shard keeps its own log, and a query merges them.
+//! `shard/pipeline/metrics.rs` decides what is logged.
 
 use std::rc::Rc;
 

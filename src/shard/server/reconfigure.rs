@@ -1,5 +1,5 @@
-//! Configuration changes (CONFIG SET, CONFIG REWRITE, TLS certificate reloads), applied one at a time on the first
-//! shard in arrival order.
+//! Configuration changes (CONFIG SET, CONFIG REWRITE, certificate reloads after `tls-auto-reload-interval`), applied
+//! one at a time on the first shard in arrival order. `config/get_set.rs` validates the values.
 //!
 //! Invariants
 //! - All executors have the same configuration whenever no change is in progress.

@@ -1,4 +1,7 @@
 //! Replication commands: REPLICAOF, ROLE, FAILOVER, WAIT, and a replica's handshake up to its handover.
+//!
+//! The work is done elsewhere: REPLICAOF in `shard/replication/role_change.rs`, and PSYNC, FAILOVER and WAIT in
+//! `control/replication/primary/`.
 
 use std::rc::Rc;
 

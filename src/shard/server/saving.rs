@@ -1,4 +1,4 @@
-//! SAVE, BGSAVE and BGREWRITEAOF, which the control executor carries out.
+//! The SAVE, BGSAVE and BGREWRITEAOF commands. `control/persistence/schedule.rs` starts or refuses the work.
 
 use std::rc::Rc;
 

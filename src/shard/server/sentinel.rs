@@ -1,4 +1,4 @@
-//! Sentinel commands, which are forwarded to the Sentinel's own executor.
+//! Sentinel commands, which are forwarded to the Sentinel's own executor and answered in `sentinel/commands.rs`.
 
 use std::rc::Rc;
 

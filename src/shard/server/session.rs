@@ -1,4 +1,4 @@
-//! Connection commands: PING, AUTH, HELLO, SELECT, RESET and TIME.
+//! Connection commands: PING, AUTH and HELLO (which check passwords and reply WRONGPASS), SELECT, RESET and TIME.
 
 use super::sentinel::is_sentinel;
 use crate::acl::log::Context;

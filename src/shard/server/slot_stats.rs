@@ -1,4 +1,5 @@
 //! CLUSTER SLOT-STATS: collects key counts from the shards that own the slots, and usage counters from all shards.
+//! `observe/slot_stats.rs` has the counters, the arguments and the reply.
 
 use crate::commands::Error;
 use crate::observe::slot_stats::{Query, Row};

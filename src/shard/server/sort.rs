@@ -1,4 +1,5 @@
 //! SORT whose BY or GET patterns reach keys on other shards. A task locks all keys and queries one shard after another.
+//! The sorting itself is in `commands/sort/`.
 
 use std::rc::Rc;
 use std::sync::Arc;

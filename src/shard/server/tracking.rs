@@ -1,4 +1,4 @@
-//! CLIENT TRACKING: turns invalidation messages on or off for a client.
+//! CLIENT TRACKING: turns invalidation messages on or off for a client. `shard/push/tracking/` sends the messages.
 //!
 //! The tracking flag is kept on the client's shard and travels with each command. BCAST prefixes are known to all
 //! shards, and a redirection may target any shard. In those two cases the reply waits until every shard is updated.

@@ -1,4 +1,6 @@
-//! Blocking commands on the client's shard: how a command starts waiting, is served, and times out.
+//! Blocking commands, such as BLPOP and XREAD BLOCK, on the client's shard: how a command starts waiting, is served,
+//! times out, or ends with UNBLOCKED. `ready_keys.rs` wakes it from the key's shard, and `commands/blocking.rs` is the
+//! handlers' interface.
 //!
 //! Invariants
 //! - A blocked command ends exactly once: served for one key, by its timeout, by CLIENT UNBLOCK, by a change of role or

@@ -1,4 +1,5 @@
 //! The locks of one shard: the lock table, the waiters that were granted their locks, and the locks of busy scripts.
+//! `transaction/locks/mod.rs` decides which request is granted.
 //!
 //! Invariant: `Gates::locks` is set whenever a command can run while the table is not idle.
 

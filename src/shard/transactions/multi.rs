@@ -1,5 +1,6 @@
-//! MULTI and EXEC: queues commands in a block and runs them atomically. EXEC fails if a key watched through `watch.rs`
-//! has changed.
+//! MULTI, EXEC and DISCARD: queues commands in a block and runs them atomically. EXEC fails with EXECABORT after a
+//! queueing error, and with a null reply if a watched key has changed (`transaction/watch.rs`). `session/multi.rs`
+//! stores the queue.
 //!
 //! A block runs in one of three ways: immediately, if all its keys are on the client's shard and unlocked; as one
 //! message, if they are all on one other shard; otherwise as a transaction.

@@ -1,4 +1,5 @@
-//! WATCH and UNWATCH, and SWAPDB, which affects all watched keys of two databases.
+//! The WATCH and UNWATCH commands, and SWAPDB, which affects all watched keys of two databases. `transaction/watch.rs`
+//! stores the versions, and marks a watched key when it is written.
 
 use std::rc::Rc;
 

@@ -1,4 +1,5 @@
-//! The lock table of one shard: which keys are locked, and which requests wait for them.
+//! The lock table of one shard: which keys are locked, and which requests wait for them. `shard/transactions/locks.rs`
+//! drives the table.
 //!
 //! Invariants
 //! - A key has one exclusive holder or any number of shared holders. The same applies to the lock on the whole shard.

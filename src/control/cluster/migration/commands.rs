@@ -1,4 +1,5 @@
-//! Executes the commands that start, list and cancel slot migrations.
+//! Executes the commands that start, list and cancel slot migrations, such as CLUSTER MIGRATESLOTS and CLUSTER
+//! MIGRATION.
 
 use super::Migrations;
 use super::link::Link;

@@ -1,5 +1,5 @@
 //! The slot imports and key removals that a replica inherits: it learns of them from its primary's stream, and cleans
-//! up after them if it is promoted.
+//! up after them if it is promoted. `src/cluster/migration/inherited.rs` keeps the record.
 
 use std::mem;
 

@@ -1,4 +1,5 @@
-//! Decides what happens when a file cannot be loaded completely, and explains it to the operator.
+//! Decides what happens when a file cannot be loaded completely (`aof-load-truncated`, `aof-load-skip-failed`), and
+//! explains it to the operator.
 //!
 //! Invariants
 //! - A file is called damaged only if its bytes are malformed, not if this node merely cannot use them.

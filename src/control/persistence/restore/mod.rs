@@ -1,4 +1,5 @@
 //! Loads the data set from files at start-up, with the same code that a replica uses for its primary's data.
+//! `control/persistence/startup.rs` chooses between the RDB file and the append-only file.
 //!
 //! Invariants
 //! - Clients get `LOADING` until everything is loaded.

@@ -1,4 +1,6 @@
-//! Full resync on the primary: which replicas share a snapshot, when it starts, and how it reaches them.
+//! Full resync on the primary: which replicas share a snapshot, when it starts (`repl-diskless-sync-delay`,
+//! `repl-diskless-sync-max-replicas`), and how it reaches them (`repl-diskless-sync`). The replica's side is
+//! `control/replication/replica/sync.rs`.
 
 use bytes::Bytes;
 use tracing::{info, warn};

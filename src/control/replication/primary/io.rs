@@ -1,4 +1,5 @@
-//! Connects the primary's state machine to its executor: sockets, shard messages and the clock.
+//! Connects the primary's state machine to its executor: sockets, shard messages and the clock. Applies
+//! `repl-disable-tcp-nodelay`.
 //!
 //! Invariants
 //! - Every link of the state machine has exactly one socket here.

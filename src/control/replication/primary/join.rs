@@ -1,4 +1,5 @@
-//! Handles PSYNC and SYNC: admits a connection as a replica, with a partial or a full resync.
+//! Handles PSYNC and SYNC: admits a connection as a replica, with a partial resync (CONTINUE) or a full one
+//! (`full_sync.rs`), or refuses it (NOMASTERLINK). `journal/history.rs` has the rule for a partial resync.
 
 use tracing::{info, warn};
 

@@ -3,6 +3,9 @@
 //! Events go in with the time, and actions come out; [`io`] connects it to the executor. After the events of a tick,
 //! one [`Primary::flush`] issues the sends.
 //!
+//! The timer pings replicas (`repl-ping-replica-period`), drops silent ones (`repl-timeout`), frees the backlog
+//! (`repl-backlog-ttl`), and counts the replicas within `min-replicas-max-lag`.
+//!
 //! Invariants
 //! - An accepted replica gets either the stream from its own offset, or a whole snapshot and the stream from its cut.
 //!   There is never a gap.

@@ -1,4 +1,5 @@
-//! Enforces `client-output-buffer-limit replica`: disconnects a replica that lags too far.
+//! Enforces `client-output-buffer-limit replica`: disconnects a replica that lags too far. The limits for other clients
+//! are in `shard/clients/output.rs`.
 
 use tracing::warn;
 

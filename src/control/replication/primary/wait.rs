@@ -1,4 +1,5 @@
-//! WAIT and WAITAOF: waits that complete when enough replicas have acknowledged a write.
+//! WAIT and WAITAOF: waits that complete when enough replicas have acknowledged a write. `shard/server/replication.rs`
+//! parses the commands.
 
 use super::link::Link;
 use super::{Action, Primary, Role, WaitFor};

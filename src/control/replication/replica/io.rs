@@ -1,4 +1,5 @@
-//! The replica's state on the control executor: the socket to the primary, the buffers, and the clock.
+//! The replica's state on the control executor: the socket to the primary, the buffers, and the clock. Applies
+//! `propagation-error-behavior`.
 //!
 //! Invariants
 //! - There is one socket at a time. Events from an earlier socket are ignored.

@@ -1,5 +1,5 @@
 //! Delays reads on a replica until the shards have been given the part of the primary's stream that had already
-//! arrived.
+//! arrived. `shard/replication/late_reads.rs` decides which reads wait.
 
 use crate::runtime::ExecutorId;
 use crate::shard::mesh::tasks::Answer;

@@ -1,5 +1,5 @@
-//! Full resync on the replica: moves the snapshot from the socket, optionally through a file, to all shards, and
-//! installs it.
+//! Full resync on the replica: moves the snapshot from the socket, optionally through a file (`repl-diskless-load`), to
+//! all shards, and installs it. The primary's side is `control/replication/primary/full_sync.rs`.
 //!
 //! Invariants
 //! - Shards load into a separate keyspace, which replaces the live one on all shards at one moment, or on none.

@@ -1,5 +1,6 @@
-//! Access control (ACL) on one shard: its copy of the users, the login and permission checks (NOAUTH, NOPERM), and the
-//! effect of user changes on clients.
+//! Access control (ACL) on one shard: its copy of the users, `requirepass`, the login and permission checks (NOAUTH,
+//! NOPERM), and the effect of user changes on clients. `acl/check.rs` evaluates the rules. The ACL command is in
+//! `shard/server/acl.rs`, and AUTH in `shard/server/session.rs`.
 //!
 //! A command is checked on its client's shard when it arrives, and again when EXEC runs it or a key unblocks it. A
 //! script's commands are checked where the script runs, against the user as it was when the script arrived there. The

@@ -1,5 +1,6 @@
-//! Refuses commands because of the node's role, data state or replicas: MISCONF, BUSY, NOREPLICAS, READONLY,
-//! MASTERDOWN and LOADING.
+//! Refuses commands because of the node's role, data state or replicas: MISCONF (a failed save or append-only file),
+//! BUSY, NOREPLICAS (`min-replicas-to-write`), READONLY (`replica-read-only`), MASTERDOWN (`replica-serve-stale-data`)
+//! and LOADING.
 //!
 //! A command is checked twice: on arrival, so that it fails fast, and when it runs, on the executing shard and under
 //! its locks. In between it may have waited for a lock, another shard or a key, while the node changed role or began

@@ -1,4 +1,8 @@
-//! Publishing: writes a message to this shard's subscribers, and batches it for each other shard that has subscribers.
+//! Publishing (PUBLISH, SPUBLISH and keyspace notifications): writes a message to this shard's subscribers, and batches
+//! it for each other shard that has subscribers.
+//!
+//! `shard/data/key_changes.rs` raises the keyspace notifications. This file filters them by `notify-keyspace-events`
+//! and names their `__keyspace@` and `__keyevent@` channels.
 
 use bytes::Bytes;
 

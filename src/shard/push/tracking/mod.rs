@@ -1,5 +1,6 @@
 //! Client-side caching (CLIENT TRACKING) on one shard: records reads of its keys, sends invalidations when they change,
-//! and delivers invalidations from all shards to its clients.
+//! and delivers invalidations from all shards to its clients. Applies `tracking-table-max-keys`. The tables are in
+//! `src/tracking/`.
 //!
 //! Invariants
 //! - An invalidation arrives after the reply to the read that it outdates, so a client never keeps a stale value.

@@ -1,5 +1,5 @@
-//! Load balancing: a task on the first shard measures the shards, consults the [`Balancer`], and moves slots and
-//! connections.
+//! Load balancing (`shards-balance`): a task on the first shard measures the shards, consults the [`Balancer`], and
+//! starts moves of slots (`slot_moves.rs`) and connections (`shard/rebalance/client_moves.rs`).
 //!
 //! Invariants
 //! - No measurement spans a slot move.

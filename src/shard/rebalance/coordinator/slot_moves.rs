@@ -1,4 +1,5 @@
-//! Moves slots between the shards of a running node, with their keys and all state attached to them.
+//! Moves slots between the shards of a running node, with their keys and all state attached to them. Each shard's own
+//! steps are in `shard/rebalance/slot_moves.rs`.
 //!
 //! Every shard holds back new commands while those in flight finish. Then all keys on all shards are locked. Once no
 //! message routed by the old map remains, segments move between tables by pointer, every shard adopts the new map, and

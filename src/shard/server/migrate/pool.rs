@@ -1,4 +1,4 @@
-//! A shard's pool of connections to MIGRATE targets.
+//! A shard's pool of connections to MIGRATE targets. Its failures are MIGRATE's IOERR replies.
 //!
 //! Invariants
 //! - A link is either cached or leased to one MIGRATE, which has at most one pipeline in flight on it.

@@ -1,4 +1,5 @@
-//! Protects a replica's data from a primary that has restarted empty.
+//! Protects a replica's data from a primary that has restarted empty. `sentinel/restart.rs` is Sentinel's part of this
+//! protection.
 //!
 //! A full synchronisation is refused when all of this holds:
 //! - Sentinels or a cluster watch the node, so a failover can replace the primary

@@ -1,4 +1,5 @@
-//! The replica's link to its primary: connecting, handshake, snapshot transfer, streaming and reconnecting.
+//! The replica's link to its primary: connecting, the handshake (`masterauth`, `masteruser`, `replica-announce-ip`,
+//! `replica-announce-port`, PSYNC), snapshot transfer, streaming with REPLCONF ACK, and reconnecting.
 //!
 //! Invariants
 //! - There is one connection at a time. All input belongs to it, and is ignored after `Action::Close`.
