@@ -1,8 +1,8 @@
 //! Name resolution on background threads, because the system resolver can block indefinitely.
 //!
 //! Invariants
-//! - At most [`THREADS`] lookups run at once, each on its own thread. A lookup that exceeds [`HUNG_AFTER`] is not
-//!   counted, up to a total of [`MAX_THREADS`].
+//! - At most [`MAX_ACTIVE_LOOKUPS`] lookups run at once, each on its own thread. A lookup that exceeds
+//!   [`HUNG_LOOKUP_THRESHOLD`] is not counted, up to a total of [`MAX_THREADS`].
 //! - A name has one lookup at a time, unless that lookup hangs.
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use crate::runtime::Signal;
 
 /// The number of concurrent lookups. A few hanging names do not block the others.
 pub(crate) const THREADS: usize = 8;
-/// A lookup that takes longer counts as hung. The system resolver gives up after half this time.
+/// A name lookup that runs for longer than this counts as hung. The system resolver normally gives up after 30 seconds.
 const HUNG_AFTER: Duration = Duration::from_secs(60);
 /// The limit on all threads, including hung ones.
 const MAX_THREADS: usize = 64;
@@ -94,7 +94,7 @@ impl Resolver {
             let (lookup, asked, sender, signal) = (self.lookup, name.clone(), self.sender.clone(), self.signal.clone());
             let ask = move || {
                 let found = lookup(&asked);
-                // The executor may have ended.
+                // Sending fails if the executor has already stopped, and then the answer is not needed.
                 let _ = sender.send((asked, found));
                 signal.raise();
             };

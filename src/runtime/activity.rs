@@ -7,22 +7,24 @@ use std::time::{Duration, Instant};
 
 /// The interval over which activity is counted.
 const WINDOW: Duration = Duration::from_millis(1);
-/// The number of active connections per window from which events are coalesced.
+/// Events are coalesced when at least this many connections were active in one [`WINDOW`].
 const GATHER_FROM: u32 = 16;
-/// The number of events that a sleep waits for after the first.
+/// The number of additional events that a sleeping executor waits for after the first event, when events are coalesced.
 const GATHER_EVENTS: u32 = 3;
 
 pub(super) struct Activity {
     window: u32,
     began: Instant,
-    /// Connections active in this window. `before` is the count for the previous window.
+    /// The number of connections that received input in the current time window. `before` is the count for the previous
+    /// window.
     active: u32,
     before: u32,
 }
 
 impl Activity {
     pub(super) fn new() -> Activity {
-        // A new socket's last window is 0. Start at 1, so that its first input is counted.
+        // Window numbers start at 1. A new socket records window 0 as its last activity, so its first input is always
+        // counted.
         Activity { window: 1, began: Instant::now(), active: 0, before: 0 }
     }
 
@@ -35,7 +37,7 @@ impl Activity {
         }
     }
 
-    /// Returns how many events the next sleep should wait for after the first.
+    /// Returns how many additional events the executor's next sleep should wait for after the first event.
     pub(super) fn gather(&mut self, now: Instant) -> u32 {
         if now.saturating_duration_since(self.began) >= WINDOW {
             self.window = self.window.wrapping_add(1);

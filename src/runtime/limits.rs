@@ -11,10 +11,10 @@ pub const COMPLETION_ENTRIES: u32 = 16 * 1024;
 /// front, and a full-size ring would be half the memory of an inactive shard.
 pub const SMALL_RING_ENTRIES: u32 = 128;
 pub const SMALL_COMPLETION_ENTRIES: u32 = 512;
-/// Receive buffers that a ring starts with. The kernel uses all of them in turn, so each one becomes resident. Their
-/// number doubles after a tick in which a receive found none.
+/// The number of receive buffers that a ring starts with. The kernel uses all buffers in turn, so each one becomes
+/// resident memory. The number doubles after a tick in which a receive found no free buffer.
 pub const FIRST_RECEIVE_BUFFERS: u16 = 16;
-/// The maximum number of provided receive buffers per ring. Receives that find none are re-armed in order.
+/// The maximum number of provided receive buffers per ring. Receives that find no free buffer are retried in order.
 pub const RECEIVE_BUFFERS: u16 = 256;
 /// The size of one provided receive buffer, enough for a pipeline of a few dozen commands.
 pub const RECEIVE_BUFFER_BYTES: usize = 8 * 1024;
@@ -39,11 +39,11 @@ pub const SEND_BYTES: usize = 256 * 1024;
 pub const SEALED_BYTES: usize = 64 * 1024;
 /// The limit on a transport's unsent control messages, in bytes.
 pub const MAX_CONTROL_OUTPUT_BYTES: usize = 16 * 1024;
-/// No further step of a handshake begins in a tick that has spent this long on them. A step with a signature takes 0.1
-/// ms (P-256) to 1 ms (RSA 2048).
+/// The time budget for TLS handshakes in one tick. Once it is used up, no further handshake step begins in that tick. A
+/// step that computes a signature takes between 0.1 ms (P-256) and 1 ms (RSA 2048).
 pub const HANDSHAKE_TIME_PER_TICK: Duration = Duration::from_micros(500);
-/// The minimum and maximum size of one receive through a transport, when the service receives into its own buffer. This
-/// memory is held while the receive waits.
+/// The minimum and maximum buffer size for one receive of encoded (TLS) bytes, when the service receives into its own
+/// buffer. The buffer stays allocated while the receive waits for data.
 pub const WIRE_BYTES: RangeInclusive<usize> = 16 * 1024..=64 * 1024;
 /// How long accepting pauses when the process is out of file descriptors.
 pub const ACCEPT_PAUSE_MS: u64 = 100;

@@ -57,7 +57,7 @@ impl<S: Service> Core<S> {
     }
 }
 
-/// The sleep limit while an executor polls for another to drain a full or backlogged mailbox.
+/// The longest sleep of an executor that is waiting for another executor to drain a full or backlogged mailbox.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Runs ticks until the service stops.
@@ -68,8 +68,8 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
             let mut service = core.service.borrow_mut();
             let mut io = core.io.borrow_mut();
             service.begin_tick(&mut io);
-            // Events come first. A client that a message unblocks then resumes at the start of the next tick, before an
-            // event can report its disconnect.
+            // Deliver I/O events before messages. A client that a message unblocks then resumes at the start of the
+            // next tick, before any event can report that the client has disconnected.
             deliver_events(&mut io, &mut buffers, |io, event| service.on_event(io, event));
             deliver_messages(&mut *service, &mut io);
             service.end_tick(&mut io);
@@ -151,11 +151,11 @@ pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut deliv
 
 fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
     io.mailboxes.adopt_queues();
-    // The control executor comes first, so that its replication stream is applied before commands from clients that
-    // waited for it on other shards.
+    // Take the control executor's messages first. Its replication stream must be applied before the commands of clients
+    // that waited for that stream on other shards.
     for from in io.executors() {
-        // Skip messages that arrive during the loop. The sender may first need this tick's feedback, for example that a
-        // client is not reading.
+        // Messages that arrive during this loop wait for the next tick. The sender may first need feedback from this
+        // tick, for example that a client has stopped reading.
         for _ in 0..io.mailboxes.waiting_from(from).min(MESSAGES_PER_TICK) {
             let Some(message) = io.mailboxes.take(from) else { break };
             service.on_message(io, from, message);

@@ -17,11 +17,12 @@ use crate::base::sys;
 
 /// The buffers of one executor. Dropping this does not unmap them: the kernel may write to them until the process ends.
 pub(super) struct ReceiveBuffers {
-    /// The entries that the kernel reads, at the start of the mapping. The tail is in the first one's `resv` field.
+    /// The buffer ring entries that the kernel reads, at the start of the mapping. The ring's tail index is stored in
+    /// the `resv` field of the first entry.
     entries: NonNull<BufRingEntry>,
     memory: NonNull<u8>,
     tail: u16,
-    /// The number of buffers in circulation. They have the lowest IDs.
+    /// The number of buffers that have been made available to the kernel. Their IDs are `0..circulating`.
     circulating: u16,
 }
 
@@ -35,7 +36,8 @@ impl BufferTable {
     }
 }
 
-/// The kernel pins whole pages for the table, and rejects one that does not start at a page boundary.
+/// Returns the size of the buffer table, rounded up to whole pages. The kernel pins whole pages for the table, and
+/// rejects a table that does not start at a page boundary.
 fn table_bytes(page_bytes: usize) -> usize {
     (usize::from(RECEIVE_BUFFERS) * size_of::<BufRingEntry>()).next_multiple_of(page_bytes)
 }

@@ -23,7 +23,8 @@ const GATHER_WAIT_US: u32 = 25;
 
 pub(super) struct Ring {
     uring: IoUring,
-    /// Whether the kernel can wait briefly for several completions and then settle for the first one (Linux 6.12).
+    /// Whether the kernel supports a minimum wait (Linux 6.12): it waits briefly for several completions, and after
+    /// that returns as soon as there is one.
     can_gather: bool,
     enter_flags: u32,
     /// The number of `io_uring_enter` calls, for statistics.
@@ -33,7 +34,7 @@ pub(super) struct Ring {
 /// The size of a ring's queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Size {
-    /// Enough for listeners and wake-ups.
+    /// Queues that are only large enough for listeners and wake-ups.
     Small,
     Full,
 }
@@ -104,7 +105,8 @@ impl Ring {
 
     /// Submits the pushed entries, runs the kernel's deferred work, and waits for a completion according to `wait`.
     ///
-    /// The wait is for `1 + gather` completions during the first [`GATHER_WAIT_US`], and for any completion after that.
+    /// The wait is for `1 + gather` completions during the first [`MAX_COALESCE_WAIT_US`], and for any completion after
+    /// that.
     pub(super) fn enter(&mut self, wait: Wait, gather: u32) -> io::Result<()> {
         let timespec;
         let mut args = match wait {

@@ -44,9 +44,10 @@ pub(super) struct Sending {
     attachments_sent: usize,
     /// The number of bytes sent from the current piece of the next attachment.
     attachment_offset: usize,
-    /// The share of [`Out::len`] that belongs to the unsent buffer bytes and attachments.
+    /// The part of [`Out::len`] that is still unsent: the remaining bytes of `out.buf` and the remaining attachments.
     held: usize,
-    /// The transport's encoding of the next `sealed_from` plaintext bytes. `sealed_sent` bytes of it have been sent.
+    /// The next `sealed_from` bytes of plaintext, as encoded by the transport. The first `sealed_sent` bytes of this
+    /// buffer have been sent.
     sealed: Vec<u8>,
     sealed_from: usize,
     sealed_sent: usize,
@@ -67,7 +68,8 @@ pub(super) enum Outgoing<'a> {
 pub(super) struct Readiness {
     /// There may be something to receive.
     pub readable: bool,
-    /// Whether a short read may have left something pending: the end of the stream, an error or urgent data.
+    /// Whether the socket must be read again even after a short read, because the end of the stream, an error or urgent
+    /// data may be pending.
     pub more: bool,
     /// Whether a read of this socket is queued.
     pub queued: bool,
@@ -85,13 +87,13 @@ pub(super) struct Socket {
     pub connecting: Option<Box<SockAddr>>,
     /// Whether the send in flight is *quiet*: its completion does not keep the executor awake.
     pub quiet: bool,
-    /// A finished send's memory, kept for the next one.
+    /// The allocation of the last completed send, kept for reuse by the next send.
     spare: Option<Box<Sending>>,
     pub closing: bool,
     /// The activity window in which the socket last received data.
     pub activity_window: u32,
     pub ready: Readiness,
-    /// The transport between the service and the wire, if any.
+    /// The transport, such as TLS, that encodes and decodes this socket's data, if any.
     pub layer: Option<Box<Layer>>,
 }
 
@@ -173,7 +175,7 @@ impl Socket {
         self.quiet = quiet;
     }
 
-    /// Returns whether sending `bytes` more bytes completes a quiet send.
+    /// Returns whether the send in flight was started with `Io::send_quietly` and is complete after `bytes` more bytes.
     pub(super) fn ends_quietly(&self, bytes: usize) -> bool {
         let is_rest = |sending: &Sending| {
             let bytes = if self.layer.is_some() { sending.plaintext_sent(bytes) } else { bytes };
@@ -193,8 +195,8 @@ impl Socket {
         }
     }
 
-    /// Records that `bytes` were sent on the wire. Returns the corresponding plaintext byte count, and the emptied
-    /// buffer if the send is complete.
+    /// Records that the kernel has accepted `bytes` bytes. Returns the number of plaintext bytes that they represent.
+    /// If the send is complete, also returns the emptied buffer.
     pub(super) fn sent(&mut self, mut bytes: usize) -> (usize, Option<Out>) {
         let Some(sending) = &mut self.sending else { return (bytes, Some(Out::default())) };
         if self.layer.is_some() {
@@ -275,7 +277,7 @@ impl Sending {
         self.out = out;
     }
 
-    /// Advances past `bytes` sent plaintext bytes. This can be 0 while an encoded chunk is partly sent.
+    /// Advances the send position by `bytes` plaintext bytes. `bytes` is 0 when only part of an encoded chunk was sent.
     fn advance(&mut self, mut bytes: usize) {
         while let Some((offset, part)) = self.out.attached.get_mut(self.attachments_sent) {
             let before = bytes.min(*offset - self.sent);
@@ -343,7 +345,8 @@ impl Sending {
         &self.sealed[self.sealed_sent..]
     }
 
-    /// Returns the plaintext bytes completed by sending `bytes` more wire bytes: the whole encoded chunk, or 0.
+    /// Returns how many plaintext bytes count as sent after `bytes` more encoded bytes. This is the plaintext size of
+    /// the current chunk if these bytes complete the chunk, and 0 otherwise.
     fn plaintext_sent(&self, bytes: usize) -> usize {
         if self.sealed_sent + bytes == self.sealed.len() { self.sealed_from } else { 0 }
     }

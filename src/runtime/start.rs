@@ -159,8 +159,8 @@ pub struct Cpus {
 }
 
 impl Executors {
-    /// Starts the shards in `cpus` that are not among `members`, like [`start`]. Also returns each existing member's
-    /// links to the new shards, in the order of [`Io::executors`].
+    /// Starts the shards in `cpus` that are not yet in `members`, as [`start`] does. Also returns the links from each
+    /// existing executor to the new shards, in the order of [`Io::executors`].
     pub fn start_more<M: Send + 'static>(
         &self,
         members: Members<M>,
@@ -184,8 +184,8 @@ impl Executors {
     }
 }
 
-/// The most descriptors that an executor keeps open: its ring (two during replacement), glommio's three, and the
-/// eventfds for wake-ups.
+/// The maximum number of descriptors that an executor keeps open. This covers its ring (two rings while one replaces
+/// the other), three descriptors of glommio, and the eventfds for wake-ups.
 pub const FILES_PER_EXECUTOR: u64 = 8;
 
 /// Estimates the `used_memory` of the executors for `shards` empty shards, once each has sent a message to all others.
@@ -248,7 +248,8 @@ pub fn start<M: Send + 'static>(
 ) -> Result<Executors, StartError> {
     clock::TickRate::measure();
     let (executors, _) = match start_with(choice.kind, Members::default(), cpus, run.clone()) {
-        // The host allowed one ring, but not one per executor.
+        // The host allowed the single io_uring ring of the initial check, but not one ring per executor. Retry with
+        // epoll.
         Err(why) if choice.may_fall_back && choice.kind == DriverKind::IoUring => {
             choice = Choice::fall_back_to_epoll(why);
             start_with(choice.kind, Members::default(), cpus, run)
@@ -281,7 +282,8 @@ fn start_with<M: Send + 'static>(
     let mut signals = Vec::new();
     let all_made = Arc::new(Barrier::new(ends.len() + 1));
     let mut threads = Vec::new();
-    // Start one at a time, so that no executor uses up resources that another has just checked for.
+    // Start the executors one at a time, so that no executor uses up resources that another executor has just found to
+    // be available.
     let started = ends.into_iter().try_for_each(|mailboxes| {
         let (run, all_made) = (run.clone(), all_made.clone());
         let ((signal, go), (ready, driver)) = (mpsc::channel(), mpsc::channel());
@@ -325,7 +327,7 @@ fn serve<M: Send + 'static>(
     all_made: &Barrier,
 ) -> io::Result<()> {
     if let Err(error) = time_slice::set(time_slice::Work::Serving) {
-        // A sandbox may forbid this call. It only shortens waits, so the failure is harmless.
+        // A sandbox may forbid `sched_setattr`. The setting only reduces scheduling delays, so a failure is harmless.
         tracing::debug!("sched_setattr for an executor: {error}");
     }
     let (io, buffers) = match Io::new(kind, mailboxes) {

@@ -240,7 +240,7 @@ mod tests {
         (log, move |line| writer.borrow_mut().push(line))
     }
 
-    /// A value that is not awaited yet must not make a task runnable, or the executor would spin.
+    /// A value that is sent before any task awaits it must not make a task runnable, or the executor would spin.
     #[test]
     fn an_early_value_wakes_no_task_until_awaited() {
         let tasks = Tasks::default();
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!((seen.borrow().len(), tasks.next_deadline()), (2, None));
     }
 
-    /// The spawning task may continue for as long as it needs.
+    /// A spawned task does not run in the same round as its parent, so a chain of spawns cannot starve the reactor.
     #[test]
     fn a_task_spawned_by_a_task_runs_after_the_next_tick() {
         let tasks = Tasks::default();

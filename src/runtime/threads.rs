@@ -26,7 +26,8 @@ use crate::base::memory;
 const GLOMMIO_IO_BYTES: usize = 64 * 1024;
 /// The depth of glommio's own rings, which Basalt does not use.
 const GLOMMIO_RING_DEPTH: usize = 8;
-/// How long the kernel may take to stop counting a trial thread that has ended.
+/// How long to wait for the kernel to stop counting the exited trial thread against the thread limit. See
+/// [`try_one_more_thread`].
 const TRIAL_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// Why a thread with its executor could not be started.
@@ -40,7 +41,7 @@ pub(super) enum SpawnError {
 type Report = mpsc::Sender<Result<(), SpawnError>>;
 
 thread_local! {
-    /// The channel for reporting this thread's start-up result, until it has been reported.
+    /// The channel on which this thread reports whether it started successfully. It is `None` once the result was sent.
     static STARTING: Cell<Option<Report>> = const { Cell::new(None) };
 }
 
@@ -75,7 +76,7 @@ pub(super) fn spawn<T: Send + 'static>(
     };
     let thread = thread::Builder::new().name(name).spawn(body).map_err(SpawnError::Thread)?;
     outcome.recv().unwrap_or_else(|_| Err(SpawnError::Thread(io::Error::other("exited during start-up"))))?;
-    // The new thread is waiting for its job.
+    // The send cannot fail, because the new thread is waiting for its job.
     drop(give_job.send(Box::new(job)));
     Ok(thread)
 }
@@ -90,7 +91,8 @@ fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
     try_one_more_thread().map_err(SpawnError::Thread)?;
     park_on_panic_at_start();
     let before = memory::thread_bytes();
-    // The thread is bound already. glommio's own placement reads the topology of all CPUs for each executor.
+    // The thread is already pinned if a CPU was given. glommio's own CPU placement is not used, because it reads the
+    // topology of all CPUs for each executor.
     let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(GLOMMIO_IO_BYTES);
     let executor = builder.ring_depth(GLOMMIO_RING_DEPTH).make().map_err(|error| match error {
         GlommioError::IoError(error) => SpawnError::Executor(error),
@@ -155,7 +157,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs in a process of its own, as the parked thread would keep the test harness from replacing the hook.
+    /// This test runs in a child process, because the parked thread would block the test harness from replacing the
+    /// panic hook.
     #[test]
     fn a_panic_during_the_start_is_reported_and_does_not_unwind() {
         const IN_CHILD: &str = "BASALT_TEST_IN_CHILD";

@@ -7,7 +7,8 @@
 use std::io;
 use std::mem::size_of;
 
-/// The slice for serving clients: one tenth of the kernel default, enough for a few hundred commands.
+/// The time slice of a thread that serves clients. It is one tenth of the kernel default, which is enough for a few
+/// hundred commands.
 const SERVING_NANOS: u64 = 300_000;
 
 /// The kind of work that a thread does.

@@ -19,8 +19,8 @@ pub struct Worker<J, D> {
 }
 
 impl<J: Send + 'static, D: Send + 'static> Worker<J, D> {
-    /// Starts a thread that runs `work` on each job and raises `signal` for each result. It first waits for `before`,
-    /// the thread that it replaces.
+    /// Starts a thread that runs `work` on each job and raises `signal` for each result. If `before` is given, the new
+    /// thread first waits for that earlier worker thread to exit.
     pub fn start(
         name: &str,
         before: Option<JoinHandle<()>>,

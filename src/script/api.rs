@@ -9,9 +9,9 @@ use super::registry::hex;
 use crate::commands::identity::REDIS_VERSION;
 use crate::resp::Proto;
 
-/// Longer `redis.log` messages are truncated.
+/// The size limit for a `redis.log` message. Longer messages are truncated.
 const MAX_LOG_BYTES: usize = 64 << 10;
-/// The number of bytes hashed between budget checks.
+/// The number of bytes that `redis.sha1hex` hashes before it checks whether the script must yield.
 const HASH_CHUNK_BYTES: usize = 64 << 10;
 
 /// Pushes the `redis` table for the given kind of code.
@@ -53,7 +53,8 @@ pub(super) unsafe fn push_table(l: State, kind: Kind) {
     }
 }
 
-/// Passes the arguments to the host and pushes its reply. Returns false if the reply is an error.
+/// Suspends the script so that the shard can run or ACL-check the command on the Lua stack, and then pushes the reply.
+/// Returns false if the reply is an error.
 #[inline]
 unsafe fn ask_host(l: State, why: Suspension) -> bool {
     // SAFETY: the script owns the buffers before and after the suspension, and only references live across it.
@@ -72,18 +73,18 @@ unsafe fn ask_host(l: State, why: Suspension) -> bool {
 }
 
 unsafe extern "C-unwind" fn call(l: State) -> c_int {
-    // SAFETY: `ask_host` leaves the error on top when it returns false.
+    // SAFETY: `pass_command_to_host` leaves the error on top when it returns false.
     unsafe { if ask_host(l, Suspension::Call) { 1 } else { lua_error(l) } }
 }
 
 unsafe extern "C-unwind" fn pcall(l: State) -> c_int {
-    // SAFETY: Lua calls this inside a run. `ask_host` pushes one value, the reply or the error.
+    // SAFETY: Lua calls this inside a run. `pass_command_to_host` pushes one value, the reply or the error.
     unsafe { ask_host(l, Suspension::Call) };
     1
 }
 
 unsafe extern "C-unwind" fn acl_check_cmd(l: State) -> c_int {
-    // SAFETY: `ask_host` leaves the reply on top, which is a table if it is an error.
+    // SAFETY: `pass_command_to_host` leaves the reply on top, which is a table if it is an error.
     unsafe {
         if !ask_host(l, Suspension::Check) {
             // The error comes from the ACL check and not from a failed command, so clear the flag that marks it as
@@ -206,7 +207,7 @@ unsafe extern "C-unwind" fn log(l: State) -> c_int {
 }
 
 fn write_log(level: i32, line: &[u8]) {
-    // A line break would let a script forge entries.
+    // Replace line breaks, which would let a script forge log entries.
     let line = || String::from_utf8_lossy(line).replace(['\r', '\n'], " ");
     match level {
         0 => tracing::trace!("{}", line()),

@@ -18,11 +18,12 @@ use crate::resp::{Out, Proto, Span};
 /// The number of Lua instructions between two ticks. A tick is a point at which a script yields to the host, so that
 /// the host can check the time.
 const TICK_INSTRUCTIONS: usize = 10_000;
-/// The shortest tick interval. One instruction, such as a string comparison, can take time proportional to the heap
-/// size, so ticks become more frequent as the heap grows.
+/// The minimum number of Lua instructions between two yields to the host. A script yields more often as the heap grows,
+/// because one instruction, such as a string comparison, can take time proportional to the heap size.
 const MIN_TICK_INSTRUCTIONS: usize = 200;
 const TICK_SCALE_BYTES: usize = 1 << 20;
-/// The cost of one loop iteration in a library function, in the unit that [`charge`] takes (bytes).
+/// The cost of one loop iteration in a native library function. It is expressed in bytes of work, the unit that
+/// [`charge`] takes.
 pub(super) const STEP: usize = 64;
 
 thread_local! {
@@ -35,7 +36,7 @@ pub(super) enum Suspension {
     Call,
     Check,
     Tick,
-    /// The run must not be resumed.
+    /// The script has exceeded the memory limit. The run must not be resumed.
     OutOfMemory,
 }
 
@@ -67,8 +68,8 @@ pub(super) struct Settings {
 
 #[derive(Default)]
 pub(super) struct Buffers {
-    /// The arguments of a `redis.call`. Afterwards the buffer is reused for the command's reply, if that has
-    /// attachments and must be made contiguous.
+    /// The argument bytes of a `redis.call`. After the command has run, this buffer is reused to make the reply
+    /// contiguous if the reply has attachments.
     pub words: Vec<u8>,
     pub spans: Vec<Span>,
     /// The reply to a call, and finally the script's own reply.
@@ -91,10 +92,11 @@ pub(super) struct Context {
     /// The registry references that hold `KEYS` and `ARGV`.
     pub arguments: [Reference; 2],
     pub settings: Settings,
-    /// The address on the native stack below which no recursion may begin or go deeper.
+    /// The lowest native stack address at which a recursion may still go one level deeper. The stack grows downwards.
     pub recursion_floor: usize,
     pub yielder: Cell<*const Yielder<(), Suspension>>,
-    /// `thread`, or the Lua coroutine in which the run was suspended.
+    /// The Lua thread that was executing when the run was suspended: either `thread` or a coroutine that the script
+    /// created.
     pub suspended_in: Cell<State>,
     /// The command and reply buffers. The host may access them while the script waits for a command and after the run
     /// ends. At all other times they belong to the script.
@@ -145,9 +147,10 @@ impl Context {
     }
 }
 
-/// Accounts for native work, which executes no Lua instructions and so never reaches the instruction hook. `bytes`
-/// measures the work, and is subtracted from the budget until the next checkpoint. May suspend the run, and needs two
-/// free stack slots.
+/// Accounts for `bytes` of work done in native code, and yields to the host when the work budget is used up. Native
+/// code executes no Lua instructions, so the instruction hook would never interrupt it.
+///
+/// May suspend the run, and needs two free Lua stack slots.
 #[inline]
 pub(super) unsafe fn charge(l: State, bytes: usize) {
     // SAFETY: the caller is inside a run and allows a suspension here.

@@ -60,7 +60,7 @@ fn write_number(out: &mut Vec<u8>, number: f64) {
 /// Returns the host's reply to a call as one contiguous slice.
 #[inline]
 pub(super) unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
-    // SAFETY: the script owns the buffers. The host does not access them during a tick.
+    // SAFETY: the script owns the buffers. The host does not access them when the script yields only for a time check.
     let Buffers { words, reply, .. } = unsafe { &mut *context.buffers.get() };
     if reply.attached.is_empty() {
         return &reply.buf;
@@ -291,7 +291,8 @@ impl<'a> Encoder<'a> {
 
     unsafe fn table(&mut self, table: c_int) -> Option<()> {
         let l = self.l;
-        // SAFETY: `value` checked that `table` is a table and reserved `LEVEL_SLOTS`. It also pops what is left here.
+        // SAFETY: `Encoder::value` has checked that `table` is a table and has reserved `STACK_SLOTS_PER_LEVEL`. It
+        // also pops the values that this function leaves on the stack.
         unsafe {
             if self.tagged_scalar(table)? {
                 return Some(());
@@ -321,8 +322,8 @@ impl<'a> Encoder<'a> {
     #[inline(never)]
     unsafe fn tagged_scalar(&mut self, table: c_int) -> Option<bool> {
         let (l, resp3) = (self.l, self.out.proto() == Proto::Resp3);
-        // SAFETY: a successful `field` pushes a value of the requested type, which stays until `value` resets the
-        // stack.
+        // SAFETY: when `Slot::field` returns true, it has pushed a value of the requested type. That value stays on the
+        // stack until `Encoder::value` resets the stack.
         unsafe {
             if Slot::Err.field(l, table, LUA_TSTRING) {
                 let mut text = c_string(self.text(-1)?);
@@ -365,8 +366,8 @@ impl<'a> Encoder<'a> {
     unsafe fn entries(&mut self, tag: Slot) -> Option<()> {
         let (l, is_map) = (self.l, matches!(tag, Slot::Map));
         let mut count = 0;
-        // SAFETY: the table is below the key for each `lua_next`, because `value` pops the copy of the key and the
-        // value.
+        // SAFETY: at each `lua_next` the table is directly below the key, because `Encoder::value` pops both the copied
+        // key and the entry's value.
         unsafe {
             lua_pushnil(l);
             while lua_next(l, -2) != 0 {

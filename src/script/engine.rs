@@ -25,17 +25,19 @@ use crate::types::rng::Rng;
 pub(super) const NO_SCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVAL.");
 const NO_FUNCTION: Error = Error::text("ERR Function not found");
 
-/// The time limit for a library that another shard or node has already accepted. It is generous so that a busy machine
-/// does not cause a failure.
+/// The time limit for loading a library that another shard or node has already accepted. The limit is generous so that
+/// the load does not fail on a busy machine.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of evicted scripts that may stay compiled until the next [`Engine::maintain`], in addition to the
-/// fraction that [`SWEEP_DIVISOR`] allows.
+/// The number of evicted scripts that may stay compiled until the next [`Engine::maintain`]. A further
+/// 1/[`SWEEP_DIVISOR`] of the cached scripts may stay too.
 const MAX_STALE_SCRIPTS: u64 = 64;
-/// A cache is swept when removals exceed 1/`SWEEP_DIVISOR` of its entries, which keeps the work per removal constant.
+/// Stale entries are removed from a cache of compiled programs once they exceed 1/`SWEEP_DIVISOR` of its entries. This
+/// keeps the amortized work per removal constant.
 const SWEEP_DIVISOR: u64 = 64;
 /// The garbage collection work per [`Engine::maintain`], expressed as kilobytes of allocation.
 const MAINTENANCE_COLLECT_KB: c_int = 256;
-/// The collector cycles needed to free all garbage. The cycle in progress keeps the objects that it has already marked.
+/// The number of garbage collection cycles needed to free all current garbage. One cycle is not enough, because the
+/// cycle in progress keeps the objects that it has already marked.
 const CYCLES_TO_FREE: u8 = 2;
 /// Compiled scripts are dropped when the heap exceeds 1/`CACHE_DIVISOR` of the memory limit. The registry keeps their
 /// source.
@@ -58,7 +60,7 @@ struct Cached {
 struct CachedFunction {
     library: Arc<Library>,
     program: Program,
-    /// The registry's count of removed functions when `library` was last found there.
+    /// The value of [`Registry::function_removals`] when `library` was last confirmed to be in the registry.
     checked_at: u64,
 }
 
@@ -78,8 +80,8 @@ pub(crate) struct Engine {
     function_removals: u64,
     /// Seeds `math.random`.
     rng: Rng,
-    /// The collector cycles left until no garbage remains. `maintained_bytes` is the heap size at the last
-    /// [`Engine::maintain`].
+    /// The number of garbage collection cycles still needed to free all garbage. `maintained_bytes` is the heap size at
+    /// the last [`Engine::maintain`].
     cycles_due: u8,
     maintained_bytes: usize,
 }
@@ -190,8 +192,8 @@ impl Engine {
         }
     }
 
-    /// Drops all compiled programs if live data exceeds the limit while no run is active. Such data, for example in
-    /// library variables, would make every later script fail.
+    /// Drops all compiled programs if the live Lua data exceeds the memory limit while no script is running. Such data,
+    /// for example in the variables of a library, would otherwise make every later script fail.
     #[cold]
     fn unload_if_full(&mut self) {
         let Some(pool) = self.pool.as_ref().filter(|pool| pool.is_idle()) else { return };

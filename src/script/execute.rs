@@ -8,7 +8,7 @@ use super::lua::*;
 use crate::commands::c_string;
 use crate::resp::Args;
 
-/// The Lua stack indexes of the two functions that stay on a run's thread.
+/// The Lua stack indexes of the error handler and the entry function, which stay on a run's Lua thread between runs.
 const HANDLER: c_int = 1;
 const BODY: c_int = 2;
 /// The index of the first key, after the command name, the script and the key count.
@@ -37,7 +37,8 @@ pub(super) unsafe fn new_thread(l: State, anchor: c_int) -> State {
 #[inline]
 pub(super) unsafe fn run(context: &Context, input: *const ()) -> c_int {
     let l = context.thread;
-    // SAFETY: `new_thread` left `HANDLER` and `BODY` on the idle thread. Nothing allocates before the protected call.
+    // SAFETY: `new_thread` left `ERROR_HANDLER_INDEX` and `ENTRY_FUNCTION_INDEX` on the idle thread. Nothing allocates
+    // before the protected call.
     unsafe {
         schedule_checkpoint(l, &context.vm.heap);
         lua_pushvalue(l, BODY);
@@ -52,7 +53,8 @@ unsafe extern "C-unwind" fn body(l: State) -> c_int {
     let kind = context.settings.kind;
     // SAFETY: the argument is the `Input` given to `run`, which is valid until the first suspension.
     let &Input { args, keys } = unsafe { &*lua_touserdata(l, 1).cast::<Input<'_>>() };
-    // SAFETY: `args` is not used after the suspension. The call finds the function below its zero or two lists.
+    // SAFETY: `args` is not used after the suspension. At `lua_call`, the function is on the stack below its arguments:
+    // the key and argument lists for FCALL, and none otherwise.
     unsafe {
         lua_rawgeti_(l, LUA_REGISTRYINDEX, context.settings.function);
         let ranges = [FIRST_KEY..FIRST_KEY + keys, FIRST_KEY + keys..args.len()];

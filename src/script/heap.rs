@@ -4,7 +4,7 @@
 //! fires at the next instruction, collects garbage, and ends the script if live data is above the limit.
 //!
 //! Invariants
-//! - No block is larger than the limit, and the total is at most [`OVERSHOOT`] times the limit.
+//! - No block is larger than the limit, and the total is at most [`MAX_OVERSHOOT_FACTOR`] times the limit.
 //! - Shrinking is never refused.
 
 use std::alloc::{self, Layout};
@@ -23,17 +23,17 @@ const OVERSHOOT: usize = 3;
 /// The work that a script may do between two checkpoints (memory check and yield to the host), in bytes allocated or
 /// scanned.
 const BUDGET_BYTES: isize = 1 << 20;
-/// Lua's objects consist of pointers and doubles.
+/// The alignment of every Lua allocation. It suffices because Lua's objects consist of pointers and doubles.
 const ALIGN: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Heap {
     used: Cell<usize>,
     limit: Cell<usize>,
-    /// The heap size above which a full collection is due. It exceeds the limit when live data is near the limit, to
-    /// space out collections.
+    /// The heap size above which a full garbage collection is due. When live data is close to the memory limit, this
+    /// threshold is set above the limit so that collections do not run back to back.
     threshold: Cell<usize>,
-    /// The work remaining until the next checkpoint.
+    /// The bytes of work that the script may still do before it must yield to the host.
     budget: Cell<isize>,
     /// Whether the memory limit is lifted, which it is while the host collects garbage.
     pub unlimited: Cell<bool>,

@@ -6,10 +6,11 @@
 
 use crate::base::sys;
 
-/// The end of Lua's message for such a source.
+/// The end of the syntax error that Lua reports for a long string or comment that contains `[[`.
 pub(super) const NESTING_ERROR: &[u8] = b"nesting of [[...]] is deprecated near '['";
 
-/// Returns `source` with a higher level for each pair of brackets that encloses `[[`. Line numbers stay the same.
+/// Rewrites each long string or comment that contains `[[` to use brackets with equals signs, such as `[=[...]=]`. Line
+/// numbers stay the same.
 pub(super) fn raise_levels(mut source: &[u8]) -> Vec<u8> {
     let mut output = Vec::with_capacity(source.len());
     while !source.is_empty() {

@@ -151,7 +151,8 @@ pub(super) unsafe fn raise(l: State, text: &str) -> ! {
     }
 }
 
-/// Sets functions in the table on top. Each gets the value that it replaces as its upvalue, for [`call_replaced`].
+/// Stores `functions` in the table on top of the stack. Each function gets the table's previous value for its name as
+/// an upvalue, which [`call_replaced`] calls.
 pub(super) unsafe fn set_functions(l: State, functions: &[(&CStr, lua_CFunction)]) {
     // SAFETY: the table is on top before each iteration, and the closure takes the fetched value as its upvalue.
     unsafe {
@@ -188,7 +189,7 @@ pub(super) unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) ->
         if status == LUA_ERRSYNTAX && to_bytes(l, -1).is_some_and(|error| error.ends_with(long_brackets::NESTING_ERROR))
         {
             lua_pop(l, 1);
-            // Loading raises no error and does not suspend, so the copy is always dropped.
+            // Loading neither raises an error nor suspends the run, so the rewritten source is always freed.
             status = load(&long_brackets::raise_levels(source));
         }
         lua_gc(l, LUA_GCSTEP, (lua_gc(l, LUA_GCCOUNT, 0) - before_kb).max(0) + 1);

@@ -14,7 +14,7 @@ use sha1::{Digest, Sha1};
 use super::libraries::{Libraries, Library};
 use crate::commands::{Error, Outcome};
 
-/// The maximum number of scripts that were loaded only by EVAL, as in Valkey 8.
+/// The maximum number of cached scripts that were loaded by EVAL and not by SCRIPT LOAD, as in Valkey 8.
 pub(super) const MAX_EVICTABLE_SCRIPTS: usize = 500;
 
 /// A SHA-1 in lower-case hex.
@@ -66,8 +66,8 @@ pub(crate) struct RegistryStats {
 pub(crate) struct Registry {
     scripts: Mutex<Scripts>,
     libraries: Mutex<Libraries>,
-    /// The logical clock for LRU eviction of scripts. Adding a script advances it by two, and the new script gets the
-    /// odd value in between as its last-use time.
+    /// The logical clock for LRU eviction of scripts. Adding a script advances the clock by two. The new script's
+    /// last-use time is the odd value in between, so it counts as newer than earlier uses and older than later uses.
     clock: AtomicU64,
     /// The total number of scripts flushed or evicted.
     removals: AtomicU64,

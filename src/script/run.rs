@@ -22,17 +22,18 @@ use crate::base::sys;
 use crate::commands::Error;
 use crate::resp::{Args, Out, Proto, Writer};
 
-/// The maximum number of concurrent runs per shard. Each takes two of the roughly 65,000 memory mappings that a process
-/// may have.
+/// The maximum number of concurrent script runs per shard. The native stack of each run takes two memory mappings, and
+/// a process may have only about 65,000.
 pub(super) const MAX_RUNS: usize = 4096;
-/// The size of a run's native stack, as address space: [`STACK_RESERVE_BYTES`], plus room for a recursion as deep as
-/// the 8000 slots of a Lua stack allow.
+/// The virtual size of a run's native stack. It covers [`STACK_RESERVE_BYTES`], plus the deepest recursion that the
+/// 8000 slots of a Lua stack allow.
 const STACK_BYTES: usize = 8 << 20;
 /// The part of a stack reserved for Lua's 225 nested C calls and one pattern match.
 const STACK_RESERVE_BYTES: usize = 4 << 20;
-/// Larger buffers are not kept for the next run.
+/// The largest buffer capacity that is kept for reuse by the next run.
 const KEPT_BYTES: usize = 16 << 10;
-/// Up to this heap size, the arguments of a finished run may stay until the next run replaces them.
+/// While the Lua heap is at most this large, `KEYS` and `ARGV` of a finished run are not released until the next run
+/// replaces them.
 const SMALL_HEAP_BYTES: usize = 128 << 10;
 /// The maximum number of stacks that one [`Pool::trim`] unmaps.
 const TRIMMED_STACKS: usize = 32;
@@ -71,7 +72,7 @@ pub(crate) enum Event {
     Call,
     /// `redis.acl_check_cmd`. The reply is 1, 0, or an error to be raised.
     Check,
-    /// The script has computed for a while.
+    /// The script has yielded so that the host can check the time and serve other clients.
     Tick,
     Done,
 }
@@ -155,7 +156,7 @@ impl Pool {
     }
 }
 
-/// One execution of a [`Program`]. Dropping it ends it at once.
+/// One execution of a [`Program`]. Dropping a `Run` aborts the script immediately.
 pub(crate) struct Run {
     pool: Rc<Pool>,
     program: Program,
@@ -235,7 +236,7 @@ impl Run {
     pub(crate) fn call(&mut self) -> ScriptCall<'_> {
         assert!(matches!(self.last, Event::Call | Event::Check), "the script is not waiting for a reply");
         let Context { buffers, settings, .. } = self.context();
-        // SAFETY: the script's side holds no reference to the buffers across a call.
+        // SAFETY: the script holds no reference to the buffers while it waits for a command's reply.
         let buffers = unsafe { &mut *buffers.get() };
         ScriptCall {
             args: Args::new(&buffers.words, &buffers.spans, &[]),
@@ -254,7 +255,7 @@ impl Run {
     #[inline]
     pub(crate) fn reply(&mut self) -> &mut Out {
         assert!(self.last == Event::Done, "the script has not ended");
-        // SAFETY: the script's side never executes again.
+        // SAFETY: the run has ended, so the script never accesses the buffers again.
         unsafe { &mut (*self.context().buffers.get()).reply }
     }
 
@@ -290,7 +291,8 @@ impl Run {
     /// Ends a suspended run.
     #[cold]
     pub(super) fn abort(&mut self, error: &Error) -> Event {
-        // SAFETY: the thread is alive. It is either the run's own thread or on the stack of the thread that resumed it.
+        // SAFETY: the suspended Lua thread is alive. It is either the run's own thread, or a coroutine that the stack
+        // of its resumer keeps alive.
         let position = unsafe { execute::position(self.context().suspended_in.get(), 0) };
         self.fail(Failure { message: error.message().to_vec(), position, from_call: false })
     }

@@ -16,17 +16,17 @@ const READ_ONLY: &str = "Attempt to modify a readonly table";
 const BASE_NAMES: &str = "_VERSION assert collectgarbage coroutine error gcinfo getmetatable ipairs load loadstring next \
     pairs pcall rawequal rawget rawset select setmetatable tonumber tostring type unpack xpcall";
 
-/// The collector's step multiplier, twice Lua's default. A cycle costs the same, but less garbage accumulates during
-/// it.
+/// The garbage collector's step multiplier, twice Lua's default. A collection cycle costs the same in total, but less
+/// garbage accumulates while it runs.
 const COLLECTOR_SPEED_PERCENT: c_int = 400;
 
 /// A static whose address marks the metatables of proxies. Scripts cannot forge this key.
 static PROXY_MARK: u8 = 0;
 
-/// Sets up a new state. Its globals become the real table that the script environment proxies.
+/// Sets up the sandbox in a new Lua state. Scripts see the state's globals only through a read-only proxy table.
 pub(super) unsafe fn open(l: State) {
-    // SAFETY: the state is new, so no script can have changed the globals. Each paragraph leaves the stack as it found
-    // it.
+    // SAFETY: the state is new, so no script can have changed the globals. Each group of statements below leaves the
+    // stack unchanged.
     unsafe {
         lua_gc(l, LUA_GCSETSTEPMUL, COLLECTOR_SPEED_PERCENT);
         Slot::reserve_all(l);
@@ -127,7 +127,8 @@ unsafe fn map_globals(l: State, change: impl Fn(&[u8])) {
     }
 }
 
-/// Adds `redis`, `server` and `_G` to the globals on top, and replaces the table with its proxy.
+/// Adds `redis`, `server` and `_G` to the table of globals on top of the stack, and replaces that table with a
+/// read-only proxy.
 unsafe fn make_environment(l: State, kind: Kind) {
     // SAFETY: the globals are on top, and `make_proxy` gives the proxy the metatable that is fetched after it.
     unsafe {
@@ -148,7 +149,8 @@ unsafe fn make_environment(l: State, kind: Kind) {
     }
 }
 
-/// Hides the metatable on top. `getmetatable` instead returns a read-only table whose `__index` is pushed by `index`.
+/// Hides the metatable on top of the stack from scripts. `getmetatable` returns a read-only substitute instead. The
+/// closure `index` pushes the value of the substitute's `__index` field.
 unsafe fn show_as_metatable(l: State, index: impl FnOnce()) {
     // SAFETY: the metatable is just below the new proxy.
     unsafe {
@@ -158,7 +160,7 @@ unsafe fn show_as_metatable(l: State, index: impl FnOnce()) {
     }
 }
 
-/// Replaces the table on top by a proxy.
+/// Replaces the table on top of the stack with a read-only proxy for it.
 unsafe fn make_proxy(l: State) {
     // SAFETY: inside the closure the stack ends with the real table, the proxy, the metatable and the key.
     unsafe {
@@ -224,7 +226,8 @@ pub(super) unsafe fn check_writable(l: State) {
     }
 }
 
-/// Replaces a proxy in the first argument by its real table, which the caller must neither change nor hand out.
+/// If the first argument is a read-only proxy, replaces it with the underlying table. The caller must neither modify
+/// that table nor expose it to the script.
 pub(super) unsafe fn resolve_proxy(l: State) {
     // SAFETY: a proxy's metatable always has `__index`, so one value is pushed.
     unsafe {

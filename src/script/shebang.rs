@@ -4,7 +4,7 @@ use super::libraries::{BAD_NAME, is_valid_name};
 use crate::commands::{Error, c_string};
 use crate::types::quote::split_quoted;
 
-/// A longer first line is invalid.
+/// The length limit for the shebang line. A longer line is rejected as invalid.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// The flags that a script or function declares.

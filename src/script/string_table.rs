@@ -16,14 +16,16 @@ use std::{ptr, slice};
 
 use mlua_sys::{LUA_TSTRING, LUA_TUSERDATA};
 
-/// Strings up to this length hash as in Redis, so `pairs` and `cjson.encode` list such keys in Redis's order. That hash
-/// takes several cycles per byte, which is too slow for values. The limit covers names, UUIDs and SHA-1 digests.
+/// Strings up to this length use Redis's hash function, so that `pairs` and `cjson.encode` list such keys in the same
+/// order as Redis. The limit covers names, UUIDs and SHA-1 digests. Longer strings use a faster hash, because Redis's
+/// takes several CPU cycles per byte.
 const MAX_REDIS_HASH_BYTES: usize = 40;
 
-/// The bits of the collector's two white marks, which alternate between cycles. An object with the white mark that is
-/// not the current one is garbage that awaits the sweep.
+/// The two "white" (not yet reached) mark bits of Lua's garbage collector, which alternate between cycles. An object
+/// that has the previous cycle's white bit is garbage that has not been swept yet.
 const WHITE_MARKS: u8 = 0b11;
-/// The phase in which the collector walks the buckets by index.
+/// The garbage collector phase that sweeps the string table bucket by bucket. The table must not be resized in this
+/// phase.
 const SWEEPING_STRINGS: u8 = 2;
 
 #[repr(C)]
@@ -163,7 +165,8 @@ unsafe extern "C-unwind" fn resize(l: *mut Thread, bucket_count: c_int) {
     }
 }
 
-/// Creates a userdata. Lua keeps this function in the same object file as the strings.
+/// Creates a userdata. This function must be replaced too, because Lua defines it in `lstring.c` together with the
+/// string functions.
 #[unsafe(export_name = "luaS_newudata")]
 unsafe extern "C-unwind" fn new_userdata(l: *mut Thread, len: usize, environment: *mut c_void) -> *mut UserdataHeader {
     // SAFETY: `l` is a live thread, and the new block is initialized before the collector's list includes it.

@@ -63,7 +63,7 @@ struct Link {
 }
 
 pub(crate) struct Links {
-    /// The watch token that signals resolver answers.
+    /// The token with which [`Event::Readable`] reports that the resolver has finished a lookup.
     token: u32,
     links: HashMap<SocketId, Link>,
     lookup: Lookup,
@@ -150,7 +150,8 @@ impl Links {
         has_room
     }
 
-    /// Returns the number of bytes sent on a link that the kernel has not accepted yet.
+    /// Returns the number of bytes that were passed to [`Links::send`] for this link and that the kernel has not
+    /// accepted yet.
     pub(crate) fn pending_bytes(&self, id: SocketId) -> usize {
         self.links.get(&id).map_or(0, |link| link.unsent.len() + link.sending_bytes)
     }

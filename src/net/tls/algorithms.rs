@@ -54,8 +54,8 @@ pub(super) fn versions(protocols: &str) -> Result<Vec<&'static SupportedProtocol
 pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvider, String> {
     let mut cipher_suites = select("tls-ciphersuites", ciphersuites, &TLS13_CIPHERS)?;
     cipher_suites.extend(select("tls-ciphers", ciphers, &TLS12_CIPHERS)?);
-    // Omit P-384. A rustls server chooses it whenever it is offered, which costs a millisecond and usually a second
-    // round trip.
+    // Do not offer the P-384 key exchange. A rustls server chooses P-384 whenever the client supports it, which costs a
+    // millisecond and usually a second round trip.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     Ok(CryptoProvider { cipher_suites, kx_groups, ..ring::default_provider() })
 }

@@ -21,7 +21,7 @@ use rustls::sign::CertifiedKey;
 
 use super::certificate::{Certificate, Summary};
 
-/// The file size limit, many times the size of the bundle of all public authorities.
+/// The size limit for a PEM file. It is many times larger than a bundle of all public CA certificates.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// Limits key derivation to a few seconds of work.
 const MAX_PBKDF2_ITERATIONS: u32 = 10_000_000;
@@ -109,7 +109,7 @@ fn hashed_files(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).map_err(|error| failed(dir, error))? {
         let entry = entry.map_err(|error| failed(dir, error))?;
-        // Removing a certificate leaves a dangling link.
+        // Skip dangling symbolic links, which remain when a certificate file is deleted.
         if entry.file_name().to_string_lossy().split_once('.').is_some_and(is_hashed) && entry.path().exists() {
             paths.push(entry.path());
         }
@@ -142,23 +142,24 @@ fn private_key(pem: &str, passphrase: &[u8]) -> Result<PrivateKeyDer<'static>, &
     decrypted.ok_or("the key is encrypted, and the passphrase is missing or wrong")
 }
 
-// The next three types are declared here because those of `pkcs8` and `pkcs5` reject salts of more than 32 bytes.
+// The next three types are declared here because their equivalents in the `pkcs8` and `pkcs5` crates reject salts
+// longer than 32 bytes.
 
-/// RFC 5958, 3.
+/// An encrypted PKCS#8 private key, as defined in RFC 5958, section 3.
 #[derive(Sequence)]
 struct EncryptedPrivateKeyInfo<'a> {
     scheme: AlgorithmIdentifierRef<'a>,
     data: &'a OctetStringRef,
 }
 
-/// RFC 8018, A.4.
+/// The parameters of the PBES2 encryption scheme, as defined in RFC 8018, appendix A.4.
 #[derive(Sequence)]
 struct Pbes2Params<'a> {
     derivation: AlgorithmIdentifierRef<'a>,
     cipher: AlgorithmIdentifierRef<'a>,
 }
 
-/// RFC 8018, A.2.
+/// The parameters of the PBKDF2 key derivation, as defined in RFC 8018, appendix A.2.
 #[derive(Sequence)]
 struct Pbkdf2Params<'a> {
     salt: &'a OctetStringRef,

@@ -34,7 +34,8 @@ pub(crate) use resumption::Sessions;
 use stream::Stream;
 use verify::Verifier;
 
-/// The limit on failures logged as warnings per second. Any peer that can reach a port can cause them.
+/// The maximum number of TLS failures per second that are logged as warnings. Any peer that can reach a port can cause
+/// such failures.
 const WARNINGS_PER_SECOND: u32 = 10;
 
 /// Whether clients have to present a certificate.
@@ -65,7 +66,7 @@ pub struct Settings<'a> {
 pub struct Certificates {
     pub server: Summary,
     pub client: Option<Summary>,
-    /// The authority that expires first.
+    /// The CA certificate that expires first.
     pub authority: Option<Summary>,
 }
 
@@ -222,9 +223,9 @@ pub(crate) fn is_failure(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
 }
 
-/// Logs a TLS failure with a peer. Failures beyond [`WARNINGS_PER_SECOND`] are logged at level `verbose`.
+/// Logs a TLS failure with a peer. Failures beyond [`MAX_WARNINGS_PER_SECOND`] are logged at level `verbose`.
 pub(crate) fn log_failure(peer: Option<SocketAddr>, reason: impl fmt::Display) {
-    /// The current second, and the failures in it.
+    /// The current Unix time in seconds, and the number of TLS failures during that second.
     static RECENT: Mutex<(u64, u32)> = Mutex::new((0, 0));
     let second = clock::unix_ms() / 1000;
     let failures = {

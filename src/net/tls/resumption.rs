@@ -11,10 +11,10 @@ use rustls::server::{NoServerSessionStorage, ProducesTickets, StoresServerSessio
 
 use crate::base::clock;
 
-/// The size of a cache that is configured without a limit.
+/// The capacity of the session cache when the configuration sets no limit.
 const MAX_SESSIONS: usize = 1 << 20;
-/// Larger sessions are not resumed. A session holds every certificate that its client sent, needed or not, up to 64
-/// KiB.
+/// The size limit for a resumable TLS session. A session stores every certificate that the client sent, which can add
+/// up to 64 KiB.
 const MAX_SESSION_BYTES: usize = 8 << 10;
 
 #[derive(Clone, Copy)]
@@ -38,8 +38,8 @@ pub(super) fn configure(server: &mut ServerConfig, sessions: Option<Sessions>) -
     Ok(())
 }
 
-/// A ticketer and session cache with a timeout. Those of rustls have none, and its cache allocates its full size up
-/// front.
+/// Issues session tickets and caches sessions, both with a timeout. The implementations in rustls have no timeout, and
+/// the rustls cache allocates its full size up front.
 struct Store {
     ticketer: Arc<dyn ProducesTickets>,
     cache: Mutex<Cache>,

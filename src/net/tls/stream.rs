@@ -16,7 +16,8 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(mut connection: Connection) -> Stream {
-        // The caller bounds each send, and the records are drained immediately.
+        // rustls needs no buffer limit, because the caller limits the size of each send and the encrypted records are
+        // taken out immediately.
         connection.set_buffer_limit(None);
         Stream { connection, send_error: None }
     }
@@ -63,7 +64,7 @@ impl Stream {
     fn fail(&mut self, error: Error) -> io::Error {
         let hint = match error {
             Error::InvalidMessage(InvalidMessage::InvalidContentType) if self.connection.is_handshaking() => {
-                // Discard the alert, which the peer would mistake for a reply.
+                // Discard the TLS alert, which a plaintext peer would mistake for a reply.
                 self.take_records(&mut Vec::new());
                 match self.connection {
                     Connection::Server(_) => " (plain text on a TLS port: turn TLS on in the client, or use 'port')",

@@ -40,16 +40,17 @@ pub(super) trait Driver {
     /// Sends the data in `socket.sending`.
     fn send(&mut self, id: SocketId, socket: &mut Socket);
 
-    /// Closes the socket. Its entry is freed once the kernel has released it. Queued output is sent as far as it fits.
+    /// Closes the socket, after sending as much queued output as the kernel accepts without blocking. The socket's
+    /// table entry is freed once the kernel has no operation on it.
     fn close(&mut self, open: &mut SocketTable, id: SocketId);
 
     /// Wakes a sleeping executor through its ring if it has one, and otherwise through its eventfd.
     fn wake(&mut self, event_fd: RawFd, ring: Option<RawFd>);
 
-    /// Submits the operations that cannot wait for [`Driver::enter`], which may sleep.
+    /// Submits the operations that must reach the kernel before [`Driver::enter`] puts the executor to sleep.
     fn hand_over(&mut self, open: &mut SocketTable);
 
-    /// Returns whether events are ready without sleeping. Completions of quiet sends (see `Io::send_quietly`) do not
+    /// Returns whether any event is ready for delivery. Completions of sends started with `Io::send_quietly` do not
     /// count.
     fn has_events(&mut self) -> bool;
 

@@ -29,15 +29,15 @@ use crate::runtime::ring::Wait;
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
 
-/// The source of an event, stored in the top byte of its data. The lower bytes hold a generation and an index, or a
-/// token.
+/// The source of an epoll event, stored in the top byte of the event's user data. The lower bytes hold either a
+/// socket's generation and index, or a token.
 #[repr(u8)]
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
     Socket = 0,
     Listener = 1,
     Watched = 2,
-    /// Another executor wakes this one.
+    /// A wake-up sent by another executor.
     Wakeup = 3,
 }
 
@@ -73,8 +73,8 @@ pub(super) struct Epoll {
     due: VecDeque<Due>,
     /// The number of `due` entries that belong to the current tick.
     due_this_tick: usize,
-    /// How many of the `due` entries for the next tick are completions of quiet sends (see `Io::send_quietly`), which
-    /// need not prevent a sleep.
+    /// The number of `due` entries for the next tick that only report the completion of an `Io::send_quietly`. These
+    /// entries do not keep the executor awake.
     quiet: usize,
     /// Sockets with something to send.
     to_send: Vec<SocketId>,
@@ -113,7 +113,7 @@ impl Epoll {
             skipped: false,
             waits: 0,
         };
-        // When edge-triggered, each write to the eventfd is an event, so it never has to be read.
+        // The eventfd is edge-triggered, so each write produces an event and the eventfd never has to be read.
         epoll.control(libc::EPOLL_CTL_ADD, event_fd, READABLE | EDGE_TRIGGERED, token_data(Source::Wakeup, 0))?;
         Ok(epoll)
     }
@@ -179,7 +179,7 @@ impl Epoll {
                 self.read_later(id, socket);
                 Completed::Nothing
             }
-            // The socket stays readable, so a later receive reports the end again.
+            // The socket stays marked as readable, so a later receive reports the end of the stream again.
             ended => {
                 socket.receiving = Receiving::Idle;
                 Event::Ended { socket: id, error: ended.err() }.into()
@@ -194,7 +194,8 @@ impl Epoll {
         const FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
         let fd = socket.fd;
         let Some(outgoing) = socket.outgoing() else { return };
-        // SAFETY: the bytes, the header and what it points to are owned by the socket's send, which lives.
+        // SAFETY: the socket's send in flight owns the bytes, the header and the buffers that the header points to, and
+        // it outlives the call.
         let sent = match unsafe {
             match outgoing {
                 Outgoing::Bytes(bytes) => libc::send(fd, bytes.as_ptr().cast(), bytes.len(), FLAGS),
@@ -221,7 +222,8 @@ impl Epoll {
                 return;
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                // The kernel checks readiness immediately, so space freed in the meantime still triggers an event.
+                // `EPOLL_CTL_MOD` checks readiness immediately, so buffer space that was freed since the failed send
+                // still triggers an event.
                 match self.control(libc::EPOLL_CTL_MOD, fd, RECEIVING | WRITABLE, data(Source::Socket, id)) {
                     Ok(()) => {
                         socket.ready.blocked = true;
@@ -243,8 +245,8 @@ impl Epoll {
         self.watch_only_input(id, socket);
     }
 
-    /// Stops watching for writability. A local socket reports it each time its peer reads, which would cause needless
-    /// wake-ups.
+    /// Stops watching the socket for writability. A local socket reports writability each time its peer reads, which
+    /// would cause needless wake-ups.
     fn watch_only_input(&mut self, id: SocketId, socket: &Socket) {
         if let Err(error) = self.control(libc::EPOLL_CTL_MOD, socket.fd, RECEIVING, data(Source::Socket, id)) {
             self.queue_event(Event::Ended { socket: id, error: Some(error) });
@@ -335,7 +337,7 @@ impl Epoll {
         let exactly = limit.filter(|limit| self.has_pwait2 && !limit.is_zero());
         let got = match exactly {
             Some(limit) => {
-                // Longer than any real wait, and accepted by every kernel.
+                // Cap the timeout at a value that every kernel accepts and that no real wait reaches.
                 let seconds = limit.as_secs().min(i32::MAX as u64);
                 let time = libc::timespec { tv_sec: seconds as _, tv_nsec: limit.subsec_nanos() as _ };
                 let no_mask = ptr::null::<libc::sigset_t>();
@@ -445,7 +447,8 @@ impl Driver for Epoll {
         if let Some(socket) = open.socket(id)
             && !socket.ready.blocked
         {
-            // Send the output queued in this tick as far as it fits. No event is delivered for it.
+            // Send as much of this tick's output as the kernel accepts without blocking. The service gets no event for
+            // this send.
             self.write(id, socket);
         }
         let socket = open.remove(id);
@@ -464,7 +467,7 @@ impl Driver for Epoll {
                 self.write(id, socket);
             }
         }
-        // The loop adds only sends that must continue in the next tick.
+        // Keep the sockets that the loop above queued again. Their sends continue in the next tick.
         to_send.append(&mut self.to_send);
         self.to_send = to_send;
     }

@@ -34,7 +34,8 @@ impl<M> Io<M> {
         self.layer(id)?.peer_certificate()
     }
 
-    /// Continues the handshake that has waited longest, if this tick has time left for it.
+    /// Continues the transport handshake that has waited longest, unless this tick's time budget for handshakes is used
+    /// up.
     pub(super) fn next_handshake(&mut self) -> Option<Completed> {
         if self.handshake_time >= HANDSHAKE_TIME_PER_TICK {
             return None;
@@ -86,7 +87,8 @@ impl<M> Io<M> {
         self.plain = plain;
     }
 
-    /// Translates a completion on the wire into the completion that the service sees.
+    /// Translates a completion of the raw socket into the completion that the service sees, by passing it through the
+    /// socket's transport.
     pub(super) fn through_layer(&mut self, completed: Completed, buffers: &mut Buffers) -> Completed {
         let id = match &completed {
             Completed::Received { socket, .. } => Some(*socket),
@@ -145,8 +147,8 @@ impl<M> Io<M> {
         let was_open = layer.is_open;
         layer.receive(fd, wire, &mut plain, was_open && has_send)?;
         if layer.has_control_output() {
-            // The transport's control messages can be sent only after this send completes, so its completion must be
-            // handled promptly.
+            // The transport's control messages can be sent only after the send in flight completes. The executor must
+            // therefore handle that completion without sleeping first.
             socket.quiet = false;
         }
         if has_send && !was_open && layer.is_open {
@@ -156,7 +158,7 @@ impl<M> Io<M> {
         Ok(plain)
     }
 
-    /// Handles bytes received for a handshake or for [`Io::receive_into`].
+    /// Handles raw bytes that the socket received for a handshake or for [`Io::receive_into`].
     fn on_wire(&mut self, id: SocketId, wire: &[u8]) -> Completed {
         let mut plain = match self.decode_wire(id, wire) {
             Ok(plain) => plain,
@@ -181,9 +183,9 @@ impl<M> Io<M> {
         }
     }
 
-    /// Handles the end of the input on the wire.
+    /// Handles EOF or a receive error on a socket that has a transport.
     fn on_wire_end(&mut self, id: SocketId, mut error: Option<io::Error>) -> Completed {
-        // A transport failure has already been reported as the end.
+        // If the transport has failed, the service has already received `Event::Ended`.
         let Some(layer) = self.layer(id).filter(|layer| !layer.has_failed) else { return Completed::Nothing };
         if !layer.is_open && error.is_none() {
             // Report an error, or queued output would wait forever.
@@ -193,7 +195,8 @@ impl<M> Io<M> {
         if plain.is_empty() {
             return self.end_layer(id, error);
         }
-        // The service has just asked for this plaintext. Deliver it first and the end afterwards.
+        // The service has just asked for the buffered plaintext. Deliver the plaintext first and `Event::Ended`
+        // afterwards.
         self.pending.push_back(Pending::Event(Event::Ended { socket: id, error }));
         Completed::Decoded { socket: id, plain, stopped: false }
     }

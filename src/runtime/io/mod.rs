@@ -82,14 +82,15 @@ pub enum Event<'a> {
         socket: SocketId,
         error: Option<io::Error>,
     },
-    /// Part of the send has completed. `bytes` were sent since the last such event, and the remainder holds `held`
-    /// bytes of memory.
+    /// A send has partly completed. `bytes` is the number of bytes sent since the previous `SentPart`. `held` is the
+    /// memory, in bytes, that the unsent output still occupies.
     SentPart {
         socket: SocketId,
         bytes: usize,
         held: usize,
     },
-    /// The send has completed and returns its emptied buffer. `bytes` is the size of its last part.
+    /// A send has completed. `buffer` is the emptied output buffer, for reuse. `bytes` is the number of bytes that no
+    /// `SentPart` has reported.
     Sent {
         socket: SocketId,
         buffer: Out,
@@ -175,12 +176,12 @@ pub struct Io<M> {
     has_layers: bool,
     /// A reusable buffer for plaintext decoded by transports.
     plain: Vec<u8>,
-    /// Sockets whose handshake has input to process, each once, in order of arrival.
+    /// The sockets that have unprocessed handshake input, in order of arrival and without duplicates.
     handshakes: VecDeque<SocketId>,
     /// Time spent on handshakes in this tick.
     handshake_time: Duration,
     pub(super) mailboxes: Mailboxes<M>,
-    /// Whether the next tick has work that no event will announce.
+    /// Whether the next tick must run without sleeping first, even if no event arrives.
     again: bool,
     /// Whether the next sleep must be short.
     polls_soon: bool,
@@ -193,7 +194,8 @@ impl<M> Io<M> {
         let event_fd = mailboxes.event_fd();
         let (kernel, buffers) = match kind {
             DriverKind::IoUring => {
-                // Other shards may stay inactive, so they start with a small ring.
+                // Only shard 0 and the control executor start with a full-size ring. The other shards may never get a
+                // connection, so they start with a small ring.
                 let size = if matches!(mailboxes.id(), 0 | CONTROL) { Size::Full } else { Size::Small };
                 let (uring, buffers) = Uring::new(size, event_fd)?;
                 mailboxes.publish_ring(uring.fd());
@@ -289,8 +291,8 @@ impl<M> Io<M> {
     pub fn set_transport(&mut self, id: SocketId, transport: Box<dyn Transport>) {
         self.has_layers = true;
         if let Some(socket) = self.open.socket(id) {
-            // A plaintext send in flight would be mistaken for one that waits for the handshake, and could be freed
-            // while the kernel reads it.
+            // The socket must be idle. A plaintext send in flight would be mistaken for a send that waits for the
+            // handshake, and its buffer could be freed while the kernel reads it.
             assert!(!socket.busy(), "a transport for a socket in use");
             socket.layer = Some(Box::new(Layer::new(transport)));
         }
@@ -320,11 +322,12 @@ impl<M> Io<M> {
     /// another address may be tried.
     pub fn connect(&mut self, id: SocketId, fd: OwnedFd, address: SocketAddr) {
         let Some(socket) = self.open.socket(id) else { return };
-        // A second connect would free the first one's address while the kernel reads it.
+        // Starting a second connect would free the address of the first connect while the kernel reads it.
         assert!(!socket.busy(), "a second connect on a socket");
         let failed = std::mem::replace(&mut socket.fd, fd.into_raw_fd());
         if failed >= 0 {
-            // SAFETY: the socket owned it, and the kernel has no operation on it.
+            // SAFETY: the socket owned the descriptor of the failed attempt, and the kernel has no operation on that
+            // descriptor.
             drop(unsafe { OwnedFd::from_raw_fd(failed) });
         }
         socket.connecting = Some(Box::new(address.into()));
@@ -430,7 +433,8 @@ impl<M> Io<M> {
         self.begin_send(id, out, true);
     }
 
-    /// Makes the completion of a quiet send urgent, because more output follows or a client is waiting for it.
+    /// Makes the executor handle the completion of an [`Io::send_quietly`] without sleeping first. Call this when more
+    /// output follows or a client is waiting for the send.
     pub fn await_sent(&mut self, id: SocketId) {
         if let Some(socket) = self.open.socket(id) {
             socket.quiet = false;
@@ -478,12 +482,13 @@ impl<M> Io<M> {
         self.mailboxes.outbox_len(to)
     }
 
-    /// Returns the number of messages that `to` has not taken yet.
+    /// Returns the number of messages from this executor that executor `to` has not taken from its mailbox yet.
     pub fn untaken(&self, to: ExecutorId) -> usize {
         self.mailboxes.untaken(to)
     }
 
-    /// Returns whether `executor` is asleep and this executor has taken all its messages.
+    /// Returns whether `executor` is asleep and every message that it sent to this executor has been taken from the
+    /// mailbox.
     pub fn is_quiet(&self, executor: ExecutorId) -> bool {
         self.mailboxes.is_parked(executor)
             && !self.mailboxes.has_new_queues()
@@ -525,7 +530,8 @@ impl<M> Io<M> {
         self.mailboxes.has_unsent()
     }
 
-    /// Flushes the posted messages, ahead of anything sent later.
+    /// Moves the posted messages into the receivers' mailboxes immediately, so that they precede any output that is
+    /// sent later.
     pub fn flush_messages(&mut self) {
         let Io { kernel, mailboxes, counters, .. } = self;
         mailboxes.flush(|event_fd, ring| {
@@ -590,12 +596,13 @@ impl<M> Io<M> {
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         loop {
             self.hand_over();
-            // The resulting completions have already arrived, so they would not end a sleep.
+            // Do not sleep here. The sends that were just submitted may have completed already, and those completions
+            // would not wake the executor.
             self.enter(Wait::No)?;
             while self.next(buffers).is_some() {}
             let left = deadline.saturating_duration_since(Instant::now());
             if !self.open.is_busy() || left.is_zero() {
-                // The process may take a while to exit, and peers should not wait for that.
+                // Shut down the connections explicitly, so that peers do not have to wait until the process has exited.
                 self.open.hang_up();
                 // Enter once more to submit the closes queued in the meantime.
                 return self.enter(Wait::No);
@@ -605,7 +612,8 @@ impl<M> Io<M> {
         }
     }
 
-    /// Keeps the next sleep short, for polling another executor that sends no notification when it is ready.
+    /// Limits the next sleep to a short interval. Use this to poll another executor that sends no notification when it
+    /// is ready.
     pub fn poll_soon(&mut self) {
         self.polls_soon = true;
     }

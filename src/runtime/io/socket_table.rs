@@ -24,7 +24,8 @@ pub(super) fn untag(tag: u64) -> (u8, SocketId) {
 /// A listening descriptor.
 pub(super) struct Listener {
     pub token: u32,
-    /// `None` once closed. The entry is kept until the kernel has released the accept.
+    /// The listening descriptor, or `None` after it was closed. The table entry is kept until the kernel has finished
+    /// the accept operation.
     pub fd: Option<OwnedFd>,
 }
 

@@ -55,7 +55,8 @@ fn is_end_of_quiet_send(open: &mut SocketTable, completion: &cqueue::Entry) -> b
 
 pub(super) struct Uring {
     ring: Ring,
-    /// The receive buffers to register with a full-size ring. Set while the ring is small and has never had a socket.
+    /// The receive buffers to register when the small ring is replaced with a full-size ring. This is `Some` only while
+    /// the ring is small and has never had a socket.
     to_enlarge: Option<BufferTable>,
     /// The number of unhandled completions in this tick. Completions that arrive during the tick belong to the next
     /// one.
@@ -65,16 +66,18 @@ pub(super) struct Uring {
     watched: Vec<(u32, RawFd)>,
     /// The eventfd that wakes this executor when a ring message cannot.
     event_fd: RawFd,
-    /// The user data of wake-ups that failed as ring messages. These wake-ups use the eventfd instead. The user data
-    /// includes the ring, so a failure on a replaced ring does not affect the new ring.
+    /// The user data of the wake-ups that failed as ring messages. Later wake-ups with the same user data use the
+    /// eventfd instead. The user data identifies the target ring, so a failure on a replaced ring does not affect its
+    /// replacement.
     failed_ring_wakeups: Vec<u64>,
     activity: Activity,
     /// Whether sends were pushed since the ring was last entered.
     has_new_sends: bool,
-    /// Whether `hand_over` has already entered the ring to submit this tick's sends. Their completions belong to the
-    /// next tick.
+    /// Whether `hand_over` has already called `io_uring_enter` to submit this tick's sends. The completions of those
+    /// sends belong to the next tick.
     is_entered: bool,
-    /// Completions collected early. They are handled before those still in the ring.
+    /// Completions that were taken from the ring before their tick began. They are handled before the completions that
+    /// are still in the ring.
     early: VecDeque<cqueue::Entry>,
     /// Whether any completion in `early` must be handled before sleeping.
     is_urgent: bool,
@@ -88,7 +91,7 @@ impl Uring {
         let buffers = ReceiveBuffers::new()?;
         // SAFETY: the buffers are new, and are unmapped only if the ring never receives.
         if let Err(error) = unsafe { ring.register(buffers.table()) } {
-            // SAFETY: they belong to no ring.
+            // SAFETY: registration failed, so no ring uses the buffers.
             unsafe { buffers.unmap() };
             return Err(error);
         }
@@ -119,7 +122,8 @@ impl Uring {
     /// the kernel refuses the new ring, the small ring serves the sockets, at the cost of more system calls under load.
     pub(super) fn enlarge_ring(&mut self) -> bool {
         let Some(table) = self.to_enlarge.take() else { return false };
-        // SAFETY: the small ring has had no socket, and gets none if this succeeds.
+        // SAFETY: the small ring has never had a socket, so it has never received into the buffers. It is replaced if
+        // the registration succeeds.
         match Ring::new(Size::Full).and_then(|ring| unsafe { ring.register(table) }.map(|()| ring)) {
             Ok(mut full) => {
                 self.drain_ring();
@@ -141,7 +145,8 @@ impl Uring {
     /// polls and accept back-off timers. Each is re-armed when its completion is handled.
     fn drain_ring(&mut self) {
         self.push(opcode::AsyncCancel2::new(types::CancelBuilder::any()).build(), token_data(Op::Ignore, 0));
-        // The kernel runs a limited amount of deferred work per call.
+        // Repeat until no new completion arrives, because the kernel runs only a limited amount of deferred work per
+        // call.
         let mut kept = None;
         while kept.replace(self.early.len()) != Some(self.early.len()) {
             if let Err(error) = self.ring.enter(Wait::No, 0) {
@@ -188,8 +193,9 @@ impl Uring {
         self.push(entry, user_data(Op::Send, id));
     }
 
-    /// Re-arms the receives of sockets that found no buffer, limited to a number that is likely to get one. Re-arming
-    /// all would make most fail again, which is quadratic with thousands of busy connections.
+    /// Restarts the receives of sockets that found no free receive buffer. Restarts only as many as are likely to get a
+    /// buffer. Restarting all of them would make most fail again, which takes quadratic time with thousands of busy
+    /// connections.
     fn rearm_starved(&mut self, open: &mut SocketTable) {
         for _ in 0..usize::from(RECEIVE_BUFFERS / 2).min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
@@ -224,7 +230,7 @@ impl Uring {
             op if op == Op::Connect as u8 => self.complete_connect(open, id, result),
             op if op == Op::Accept as u8 => self.complete_accept(open, id.index as usize, result, flags),
             op if op == Op::WakeUp as u8 => {
-                // The kernel cannot post to that ring.
+                // The kernel could not post the wake-up to the other executor's ring, so use that executor's eventfd.
                 self.failed_ring_wakeups.push(completion.user_data());
                 signal::raise(id.index as RawFd);
                 Completed::Nothing
@@ -363,7 +369,7 @@ impl Uring {
 }
 
 impl Driver for Uring {
-    /// Arms the accept of a listener, or forgets one that was closed.
+    /// Starts a multishot accept on the listener. If the listener was closed, removes its table entry instead.
     fn listen(&mut self, open: &mut SocketTable, place: usize) {
         let Some(fd) = open.listeners[place].fd.as_ref().map(AsRawFd::as_raw_fd) else {
             open.listeners.remove(place);
@@ -457,8 +463,11 @@ impl Driver for Uring {
         self.push(message.build().flags(squeue::Flags::SKIP_SUCCESS), data(fd));
     }
 
-    /// Submits pending sends before sleeping, because they usually complete on submission. Submitting them with the
-    /// sleep and waiting for a further event would need a timer, and arming one causes a VM exit on a virtual machine.
+    /// Submits pending sends in a separate system call before the executor sleeps, because sends usually complete on
+    /// submission.
+    ///
+    /// Submitting the sends and sleeping in one call would need a timer, and arming a timer causes a VM exit on a
+    /// virtual machine.
     fn hand_over(&mut self, open: &mut SocketTable) {
         if !std::mem::take(&mut self.has_new_sends) {
             return;

@@ -20,8 +20,8 @@ use super::limits::{FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES};
 use super::signal::Signal;
 use super::{CONTROL, ExecutorId};
 
-/// The shared state through which other executors wake an executor and hand it queues. It is padded because the flag is
-/// written on every park.
+/// The shared state that other executors use to wake one executor and to pass new queues to it. The struct is aligned
+/// to avoid false sharing, because `parked` is written before every sleep.
 #[repr(align(128))]
 struct Sleeper<M> {
     parked: AtomicBool,
@@ -29,7 +29,8 @@ struct Sleeper<M> {
     ring_fd: AtomicI32,
     /// Wakes an executor that has no ring, or whose ring the kernel cannot post to.
     signal: Signal,
-    /// Queues that the executor has not adopted yet, oldest first. `None` once it has left the mesh.
+    /// New incoming queues that the executor has not started to read yet, oldest first. `None` after the executor has
+    /// stopped receiving messages.
     new_queues: Mutex<Option<Vec<NewQueue<M>>>>,
     /// Lets a tick check for new queues without taking the lock.
     has_new_queues: AtomicBool,
@@ -68,7 +69,7 @@ struct Link<M> {
     /// Messages waiting to enter the mailbox, oldest first.
     outbox: VecDeque<M>,
     from: Option<Consumer<M>>,
-    /// Messages left in the queues that `from` has replaced.
+    /// Unread messages from earlier queues of this sender, which `from` has replaced.
     leftover_messages: VecDeque<M>,
 }
 
@@ -87,7 +88,7 @@ impl<M> Link<M> {
     fn fill_queue(&mut self) -> bool {
         let Some(producer) = &mut self.to else { return false };
         if producer.is_abandoned() {
-            // That executor has ended.
+            // The receiving executor has stopped, so drop its messages.
             self.outbox.clear();
         }
         let mut moved = false;
@@ -101,8 +102,8 @@ impl<M> Link<M> {
         moved
     }
 
-    /// Replaces a queue that is full or missing by a larger one, within the limit, and fills it. Returns whether it
-    /// moved any message.
+    /// Allocates a queue, or replaces a full queue with a larger one of at most [`MAILBOX_MESSAGES`], and fills it from
+    /// the outbox. Returns whether any message was moved.
     #[cold]
     fn fill_larger_queue(&mut self, sender: ExecutorId) -> bool {
         if self.capacity() >= MAILBOX_MESSAGES {
@@ -147,10 +148,10 @@ impl<M> Link<M> {
     }
 }
 
-/// One executor's links to shards that are new to it.
+/// The links from one executor to newly started shards.
 pub struct Links<M>(Vec<Link<M>>);
 
-/// One executor's end of the mesh.
+/// One executor's message queues to and from all other executors.
 pub(super) struct Mailboxes<M> {
     id: ExecutorId,
     /// The links, indexed by [`position`].
@@ -236,11 +237,11 @@ impl<M> Mailboxes<M> {
         &self.link(self.id).sleeper
     }
 
-    /// Publishes the ring in which this executor will sleep. A wake-up in flight to an earlier ring belongs to a
-    /// finished sleep, so it may safely fail or get lost.
+    /// Publishes the descriptor of the ring in which this executor will sleep. A wake-up that is still in flight to the
+    /// previous ring may safely get lost, because the sleep that it was meant for has ended.
     pub(super) fn publish_ring(&self, ring_fd: RawFd) {
         self.own().ring_fd.store(ring_fd, Ordering::Release);
-        // A sender that sees the next park flag also sees this ring.
+        // This fence ensures that a sender that sees `parked` set for the next sleep also sees the new ring descriptor.
         fence(Ordering::Release);
     }
 
@@ -262,8 +263,8 @@ impl<M> Mailboxes<M> {
         self.link(to).outbox.len()
     }
 
-    /// Returns the number of messages that `to` has not taken yet. Messages in a replaced queue are not counted, but
-    /// the result is nonzero while there are any.
+    /// Returns the number of messages that executor `to` has not taken yet. Messages left in a replaced queue are not
+    /// counted, but the result is never zero while such messages remain.
     pub(super) fn untaken(&self, to: ExecutorId) -> usize {
         let link = self.link(to);
         link.outbox.len() + link.to.as_ref().map_or(0, |producer| link.capacity() - producer.slots())
@@ -274,8 +275,9 @@ impl<M> Mailboxes<M> {
         self.links.iter().any(|link| !link.outbox.is_empty())
     }
 
-    /// Moves as many messages as fit from the outboxes into the mailboxes. Calls `wake` for each sleeping receiver that
-    /// got a message, with its eventfd and its ring, if it has one.
+    /// Moves as many messages as fit from the outboxes into the mailboxes. Calls `wake` for each sleeping executor that
+    /// received a message. The arguments of `wake` are that executor's eventfd and its ring descriptor, if it has a
+    /// ring.
     pub(super) fn flush(&mut self, mut wake: impl FnMut(RawFd, Option<RawFd>)) {
         for link in self.links.iter_mut().filter(|link| !link.outbox.is_empty()) {
             link.is_used = true;
@@ -295,7 +297,8 @@ impl<M> Mailboxes<M> {
         }
     }
 
-    /// Frees the queues that were idle since the last call, so that neither a burst nor a broadcast holds memory.
+    /// Frees the queues that were unused since the last call, so that a burst of messages or a broadcast does not keep
+    /// memory allocated.
     pub(super) fn free_idle_queues(&mut self) {
         self.links.iter_mut().for_each(Link::free_idle_queues);
     }
@@ -337,10 +340,10 @@ impl<M> Mailboxes<M> {
         link.leftover_messages.pop_front().or_else(|| link.from.as_mut()?.pop().ok())
     }
 
-    /// Leaves the mesh. Other executors notice and drop their messages for this one, since they would otherwise wait
-    /// forever for mailbox space.
+    /// Stops receiving messages for good. Other executors notice this and drop their messages for this executor.
+    /// Otherwise they would wait forever for mailbox space.
     pub(super) fn leave(&mut self) {
-        // Drop the queues explicitly, because tasks may keep this end of the mesh alive until the process exits.
+        // Drop the queues explicitly, because tasks may keep this `Mailboxes` alive until the process exits.
         let unadopted = self.own().new_queues().take();
         drop(unadopted);
         self.own().has_new_queues.store(false, Ordering::Relaxed);
@@ -352,7 +355,7 @@ impl<M> Mailboxes<M> {
 
     /// Returns whether any message is waiting for this executor.
     pub(super) fn waiting(&self) -> bool {
-        // Whenever `leftover_messages` has a message, the current queue has one too.
+        // `leftover_messages` needs no check: whenever it holds a message, the current queue holds one too.
         self.has_new_queues() || self.links.iter().filter_map(|link| link.from.as_ref()).any(|from| !from.is_empty())
     }
 

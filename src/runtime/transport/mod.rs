@@ -21,7 +21,7 @@ use super::limits::MAX_CONTROL_OUTPUT_BYTES;
 /// The state of a transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Nothing can be sent yet.
+    /// The handshake is in progress, so no application data can be sent yet.
     Handshake,
     Open,
     /// The peer has closed its sending side after the handshake. It may still read.
@@ -59,9 +59,9 @@ pub(super) struct Layer {
     pub has_failed: bool,
     /// Whether the peer has signalled the end of its data. Any further input is dropped.
     has_ended: bool,
-    /// Whether the service awaits the end of the handshake as part of connecting.
+    /// Whether the service is waiting for `Event::Connected`, which is reported when the handshake completes.
     pub connecting: bool,
-    /// Received handshake bytes that are waiting for their turn.
+    /// Received handshake bytes that wait until a tick has time to process them.
     pub handshake_input: Vec<u8>,
     /// Plaintext that the service has not taken yet.
     pub buffered: Vec<u8>,
@@ -95,7 +95,7 @@ impl Layer {
         if !is_sending {
             self.flush_control_output(fd);
         }
-        // Unsent handshake bytes would deadlock, with each side waiting for the other.
+        // During the handshake, no output may remain unsent. Otherwise each side would wait for the other forever.
         let room = if self.is_open { MAX_CONTROL_OUTPUT_BYTES } else { 0 };
         if progress.is_ok() && self.control_output.len() > room {
             progress = Err(io::Error::other("the peer does not read the control messages that it requested"));
@@ -111,7 +111,7 @@ impl Layer {
             }
             Err(_) => {
                 self.has_failed = true;
-                // Shut down immediately, however long the service takes to close the socket.
+                // Shut down the connection immediately, because the service may take a while to close the socket.
                 descriptor::hang_up(fd);
             }
         }

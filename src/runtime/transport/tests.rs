@@ -292,7 +292,7 @@ fn invalid_input_ends_a_connection_once_and_alerts_the_peer() {
         let mut wire = peer.greeting();
         peer.transport.record(99, b"what?", &mut wire);
         peer.transport.record(DATA, b"never mind", &mut wire);
-        // More than one receive can deliver.
+        // Make the input larger than a single receive can deliver.
         wire.resize(100_000, 0);
         peer.stream.write_all(&wire).expect("room");
         let mut errors = Vec::new();
@@ -344,7 +344,8 @@ fn the_end_is_reported_after_buffered_plaintext() {
         while lone.io.is_receiving(socket) {
             lone.tick(|_, event| assert!(!take(event, &mut heard)));
         }
-        // In a single tick, input on another connection makes the service resume this one, and this one ends.
+        // Within one tick, input on a second connection makes the service resume receiving on the first, and the first
+        // connection reaches EOF.
         let (own, mut other) = UnixStream::pair().expect("a pair");
         let second = lone.io.attach(own.into());
         lone.io.start_receiving(second);

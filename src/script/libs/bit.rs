@@ -34,7 +34,8 @@ fn library(stack: &mut Stack) -> c_int {
     1
 }
 
-/// Adding 2^52 + 2^51 rounds to an integer and leaves it, modulo 2^32, in the low bits of the mantissa.
+/// Converts an argument to a 32-bit integer. Adding 2^52 + 2^51 rounds the number to an integer and leaves that
+/// integer, modulo 2^32, in the low bits of the mantissa.
 fn operand(stack: &Stack, index: c_int) -> i32 {
     (stack.number_argument(index) + (3u64 << 51) as f64).to_bits() as i32
 }

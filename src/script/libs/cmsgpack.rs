@@ -7,10 +7,11 @@ use mlua_sys::lua_State;
 use super::buffer::{Bytes, Nesting};
 use super::stack::{Settings, Stack, Value, functions, truncate};
 
-/// Tables nested deeper are packed as nil, which also ends cycles.
+/// The nesting limit for packing. Deeper tables are packed as nil, which also stops cyclic tables.
 const MAX_PACK_DEPTH: u32 = 16;
 
-// Type markers. The markers of a type's wider forms follow that of its narrowest form.
+// MessagePack type markers. The markers for the wider encodings of a type directly follow the marker for its narrowest
+// encoding.
 const FIX_MAP: u8 = 0x80;
 const FIX_ARRAY: u8 = 0x90;
 const FIX_STRING: u8 = 0xa0;
@@ -67,7 +68,7 @@ fn pack(stack: &mut Stack) -> c_int {
     1
 }
 
-/// Pops the value on top into `output`.
+/// Pops the value on top of the Lua stack and appends its MessagePack encoding to `output`.
 fn pack_value<'call>(stack: &mut Stack<'call>, output: &mut Bytes<'call>, depth: u32) {
     stack.count_value();
     match stack.get(-1) {
@@ -163,8 +164,8 @@ impl Header {
     }
 }
 
-/// Pushes the offset of the remaining input (-1 at the end) and up to `limit` values. If limit and offset are both
-/// zero, pushes all values and no offset.
+/// Decodes up to `limit` values, starting at `offset`. Pushes the offset of the remaining input (-1 if none remains),
+/// followed by the values. If `limit` and `offset` are both zero, pushes all values and no offset.
 fn unpack(stack: &mut Stack, limit: i64, offset: Option<i64>) -> c_int {
     let input = stack.string_argument(1);
     let (offset, length) = (offset.unwrap_or(0), input.len());
@@ -195,7 +196,8 @@ fn unpack(stack: &mut Stack, limit: i64, offset: Option<i64>) -> c_int {
 #[derive(Clone, Copy)]
 struct Container {
     is_map: bool,
-    /// The total number of keys and values. Array keys count too, although they are not in the input.
+    /// The total number of keys and values in the table. The indexes of an array count as keys, although the input does
+    /// not contain them.
     items: u64,
     items_done: u64,
 }

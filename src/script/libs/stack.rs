@@ -17,12 +17,13 @@ use std::{ptr, slice};
 
 use mlua_sys::*;
 
-/// Longer error messages are truncated. Only messages that quote an argument can be this long.
+/// The size limit for an error message. Longer messages are truncated, which only happens to messages that quote an
+/// argument.
 const MAX_MESSAGE_BYTES: usize = 128;
 /// The number of values that a call converts before it lets the interpreter's hook run.
 const VALUES_PER_HOOK_CHECK: u32 = 4096;
 
-/// Integers that the functions of one library table share.
+/// The settings that all functions of one library table share, such as the options of `cjson`.
 pub(super) type Settings = [i32; 10];
 
 /// Wraps functions of type `fn(&mut Stack) -> c_int`, which return their number of results, as a list of named C
@@ -186,29 +187,30 @@ impl<'call> Stack<'call> {
         }
         assert!((1..=self.pinned).contains(&index));
         let mut length = 0;
-        // SAFETY: the slot is pinned, and holds a string from here on.
+        // SAFETY: the argument's stack slot is never popped during the call, and it holds a string after
+        // `lua_tolstring`.
         unsafe { slice::from_raw_parts(lua_tolstring(self.state, index, &mut length).cast(), length + 1) }
     }
 
     #[inline]
     pub(super) fn push_nil(&mut self) {
-        // SAFETY: `pushing` makes space.
+        // SAFETY: `prepare_push` makes space.
         unsafe { lua_pushnil(self.pushing()) }
     }
 
     pub(super) fn push_null(&mut self) {
-        // SAFETY: `pushing` makes space.
+        // SAFETY: `prepare_push` makes space.
         unsafe { lua_pushlightuserdata(self.pushing(), ptr::null_mut()) }
     }
 
     pub(super) fn push_boolean(&mut self, value: bool) {
-        // SAFETY: `pushing` makes space.
+        // SAFETY: `prepare_push` makes space.
         unsafe { lua_pushboolean(self.pushing(), value.into()) }
     }
 
     #[inline]
     pub(super) fn push_number(&mut self, value: f64) {
-        // SAFETY: `pushing` makes space.
+        // SAFETY: `prepare_push` makes space.
         unsafe { lua_pushnumber(self.pushing(), value) }
     }
 
@@ -216,12 +218,12 @@ impl<'call> Stack<'call> {
     pub(super) fn push_string(&mut self, bytes: &[u8]) {
         // An empty slice may have a dangling pointer, which C does not allow.
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
-        // SAFETY: `pushing` makes space, and Lua copies the bytes.
+        // SAFETY: `prepare_push` makes space, and Lua copies the bytes.
         unsafe { lua_pushlstring_(self.pushing(), start, bytes.len()) }
     }
 
     pub(super) fn push_table(&mut self, array_slots: u8, hash_slots: u8) {
-        // SAFETY: `pushing` makes space.
+        // SAFETY: `prepare_push` makes space.
         unsafe { lua_createtable(self.pushing(), array_slots.into(), hash_slots.into()) }
     }
 
@@ -231,7 +233,7 @@ impl<'call> Stack<'call> {
         self.move_below(count);
         let state = self.popping(count);
         for position in (1..=count).rev() {
-            // SAFETY: `position` values are left above the table.
+            // SAFETY: exactly `position` values remain above the table, so the table is at index `-1 - position`.
             unsafe { lua_rawseti_(state, -1 - position, position) };
         }
     }
@@ -256,13 +258,13 @@ impl<'call> Stack<'call> {
     #[inline]
     pub(super) fn push_copy(&mut self, index: c_int) {
         assert!(index != 0 && (-self.top..=self.top).contains(&index));
-        // SAFETY: the index is valid, and `pushing` makes space.
+        // SAFETY: the index is valid, and `prepare_push` makes space.
         unsafe { lua_pushvalue(self.pushing(), index) }
     }
 
     #[inline]
     pub(super) fn pop(&mut self, count: c_int) {
-        // SAFETY: `popping` checks the count.
+        // SAFETY: `prepare_pop` checks the count.
         unsafe { lua_pop(self.popping(count), count) }
     }
 
@@ -277,32 +279,34 @@ impl<'call> Stack<'call> {
     #[inline]
     pub(super) fn push_element(&mut self, position: i32) {
         assert!(self.type_of(-1) == LUA_TTABLE);
-        // SAFETY: it is a table, and `pushing` makes space.
+        // SAFETY: the value on top is a table, as asserted above, and `prepare_push` makes space.
         unsafe { lua_rawgeti_(self.pushing(), -1, position) }
     }
 
     /// Pops a value into `table`.
     pub(super) fn set_element(&mut self, table: c_int, position: i32) {
         assert!(self.type_of(table) == LUA_TTABLE);
-        // SAFETY: it is a table, and `popping` checks that there is a value.
+        // SAFETY: `table` is a table, as asserted above, and `prepare_pop` checks that there is a value to pop.
         unsafe { lua_rawseti_(self.popping(1), table, position) }
     }
 
     /// Pops a value and its key into `table`.
     pub(super) fn set_entry(&mut self, table: c_int) {
         assert!(self.type_of(table) == LUA_TTABLE);
-        // SAFETY: it is a table, and `popping` checks that there are two values.
+        // SAFETY: `table` is a table, as asserted above, and `prepare_pop` checks that there are two values to pop.
         unsafe { lua_rawset(self.popping(2), table) }
     }
 
-    /// Pops a key of the table under it, or nil to begin, and pushes the next key and its value if there is one.
+    /// Advances a table traversal, like `lua_next`. Pops the current key (nil at the start), which must be directly
+    /// above the table. Pushes the next key and its value, or returns false if there is none.
     ///
-    /// A loop over this must call [`Stack::count_value`]: the keys of a table that once failed to grow can repeat
-    /// forever.
+    /// A loop over this must call [`Stack::count_value`], because the keys of a table that once failed to grow can
+    /// repeat forever.
     #[inline]
     pub(super) fn next_entry(&mut self) -> bool {
         assert!(self.type_of(-2) == LUA_TTABLE && self.top > self.pinned);
-        // SAFETY: it is a table, the key is not pinned, and `pushing` makes space.
+        // SAFETY: the assertion above ensures that index -2 is a table and that the key may be popped. `prepare_push`
+        // makes space.
         let found = unsafe { lua_next(self.pushing(), -2) } != 0;
         if !found {
             self.top -= 2;
@@ -332,7 +336,7 @@ impl<'call> Stack<'call> {
     /// Returns the length of the table on top, as the `#` operator would.
     pub(super) fn table_length(&self) -> i32 {
         assert!(self.type_of(-1) == LUA_TTABLE);
-        // SAFETY: it is a table.
+        // SAFETY: the value on top is a table, as asserted above.
         i32::try_from(unsafe { lua_objlen(self.state, -1) }).unwrap_or(i32::MAX)
     }
 
@@ -343,7 +347,7 @@ impl<'call> Stack<'call> {
         self.push_string(flag.to_bytes());
         self.push_boolean(true);
         self.set_entry(-3);
-        // SAFETY: both values are tables, and `popping` checks that the upper one is not pinned.
+        // SAFETY: both values are tables, and `prepare_pop` checks that the upper one is not pinned.
         unsafe { lua_setmetatable(self.popping(1), -2) };
     }
 
@@ -354,7 +358,8 @@ impl<'call> Stack<'call> {
             self.fail("stack overflow");
         }
         assert!(self.top > 0);
-        // SAFETY: there is a value, and space for its metatable and the field. Only the field stays, and is popped.
+        // SAFETY: the stack has a value, and space for its metatable and the field. `luaL_getmetafield` leaves only the
+        // field on the stack, and the field is popped here.
         unsafe {
             if luaL_getmetafield_(self.state, -1, flag.as_ptr()) == 0 {
                 return false;
@@ -365,7 +370,8 @@ impl<'call> Stack<'call> {
         }
     }
 
-    /// Pushes nil, and pins it with everything below.
+    /// Pushes a slot that can keep a memory block alive. This slot and all slots below it cannot be popped for the rest
+    /// of the call.
     #[inline]
     pub(super) fn push_anchor(&mut self) -> Anchor<'call> {
         self.push_nil();
@@ -373,7 +379,8 @@ impl<'call> Stack<'call> {
         Anchor(self.top, PhantomData)
     }
 
-    /// Gives `anchor` a new block, aligned to 8 bytes. `initialize` may still read the previous one.
+    /// Allocates a block of `bytes` bytes, aligned to 8, and makes `anchor` keep it alive instead of the previous
+    /// block. `initialize` may still read the previous block.
     pub(super) fn allocate(&self, anchor: &mut Anchor<'call>, bytes: usize, initialize: impl FnOnce(*mut u8)) {
         // SAFETY: there is space for the userdata, which moves to a slot that only `anchor` uses.
         unsafe {
@@ -393,7 +400,7 @@ impl<'call> Stack<'call> {
         settings: Settings,
     ) {
         self.push_table(0, 0);
-        // SAFETY: `pushing` makes space, and the block has the size and alignment of `Settings`.
+        // SAFETY: `prepare_push` makes space, and the block has the size and alignment of `Settings`.
         unsafe { lua_newuserdata(self.pushing(), size_of::<Settings>()).cast::<Settings>().write(settings) };
         for &(name, function) in functions {
             self.push_string(name.as_bytes());
@@ -418,8 +425,8 @@ impl<'call> Stack<'call> {
             .expect("a function of a library")
     }
 
-    /// Counts a converted value. The hook that suspends or kills a script runs only between Lua instructions, so a long
-    /// conversion periodically executes a dummy loop.
+    /// Counts one converted value, and periodically runs an empty Lua loop. The hook that suspends or kills a script
+    /// runs only between Lua instructions, so a long conversion could not be interrupted otherwise.
     #[inline]
     pub(super) fn count_value(&mut self) {
         self.values_converted += 1;

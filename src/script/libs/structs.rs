@@ -35,7 +35,7 @@ enum Kind {
     /// previous value.
     Characters,
     Terminated,
-    /// Sets byte order or alignment, or is invalid.
+    /// A format character that sets the byte order or the alignment, or an invalid format character.
     Control(u8),
 }
 
@@ -77,7 +77,7 @@ impl<'a> Format<'a> {
         if kind == integer && size > MAX_INTEGER_BYTES {
             stack.fail(format_args!("integral size {size} is larger than limit of {MAX_INTEGER_BYTES}"));
         }
-        // Redis masks even where the size is not a power of two.
+        // As in Redis, the padding is computed with a bit mask even if the size is not a power of two.
         let mask = if kind == Kind::Characters { 0 } else { size.clamp(1, self.alignment) - 1 };
         Some(Field { kind, size, padding: (mask + 1 - (offset & mask)) & mask })
     }
@@ -114,7 +114,7 @@ impl<'a> Format<'a> {
 
 fn pack(stack: &mut Stack) -> c_int {
     let mut format = Format::new(stack);
-    // The first missing argument is reported as nil.
+    // Push nil after the arguments, so that the error for a missing argument reports its type as nil.
     stack.push_nil();
     let mut output = Bytes::new(stack);
     let mut argument = 1;
@@ -129,7 +129,7 @@ fn pack(stack: &mut Stack) -> c_int {
                 argument += 1;
                 let string = stack.string_argument(argument);
                 if string.len() < size {
-                    // Redis names the argument after the one at fault.
+                    // As in Redis, the error names the position after that of the invalid argument.
                     stack.bad_argument(argument + 1, "string too short");
                 }
                 output.extend(stack, if size == 0 { string } else { &string[..size] });

@@ -10,7 +10,8 @@ use mlua_sys::*;
 use super::{bit, cjson, cmsgpack, structs};
 
 const MEMORY_LIMIT_BYTES: usize = 8 << 20;
-/// Too small for a conversion that recurses with its input.
+/// The native stack size for these tests. It is so small that a conversion that recursed on nested input would overflow
+/// it.
 const NATIVE_STACK_BYTES: usize = 128 << 10;
 
 const PRELUDE: &str = "
@@ -137,7 +138,7 @@ fn nesting_is_limited_whatever_the_settings() {
         fails('stack overflow', cmsgpack.unpack, ('\129'):rep(20000))"#);
 }
 
-/// CVE-2018-11218.
+/// Regression test for CVE-2018-11218.
 #[test]
 fn many_values_do_not_overrun_the_lua_stack() {
     run(r"local function values(count) return cmsgpack.unpack(('\1'):rep(count)) end
@@ -147,7 +148,7 @@ fn many_values_do_not_overrun_the_lua_stack() {
         fails('too many results', struct.unpack, ('b'):rep(8000), ('x'):rep(8000))");
 }
 
-/// CVE-2018-11219 and CVE-2020-14147.
+/// Regression test for CVE-2018-11219 and CVE-2020-14147.
 #[test]
 fn struct_sizes_and_offsets_do_not_overflow() {
     run(r"fails('data string too short', struct.unpack, 'bc0', '\255')
@@ -160,7 +161,7 @@ fn struct_sizes_and_offsets_do_not_overflow() {
         fails('integral size 33 is larger than limit of 32', struct.pack, 'i33', 10)");
 }
 
-/// CVE-2022-24834 was an overflow in the sizes of the buffers.
+/// Regression test for CVE-2022-24834, an integer overflow in buffer sizes.
 #[test]
 fn output_of_any_size_ends_at_the_memory_limit() {
     run(r"local shared = ('x'):rep(1000)
@@ -180,7 +181,7 @@ fn output_of_any_size_ends_at_the_memory_limit() {
         end");
 }
 
-/// CVE-2024-31449.
+/// Regression test for CVE-2024-31449.
 #[test]
 fn to_hex_takes_the_lowest_width() {
     run("same(bit.tohex(65535, -2147483648), '0000FFFF')");

@@ -6,7 +6,7 @@ use crate::script::lua::*;
 use crate::script::sandbox::{check_writable, is_proxy, resolve_proxy};
 use crate::types::numbers::{as_integer, parse_i64};
 
-/// Lua's default for both parameters of the collector.
+/// Lua's default value for the garbage collector's pause and for its step multiplier.
 const COLLECTOR_PERCENT: f64 = 200.0;
 
 pub(super) unsafe fn install(l: State) {
@@ -155,7 +155,8 @@ unsafe extern "C-unwind" fn load(l: State) -> c_int {
     }
 }
 
-/// Compiles in a protected call of its own: for some errors the parser would call the handler of an enclosing `xpcall`.
+/// Compiles `source` inside a separate protected call. Without that call, some parser errors would invoke the handler
+/// of an enclosing `xpcall`.
 unsafe fn load_text(l: State, source: &[u8], name: &CStr) -> c_int {
     unsafe extern "C-unwind" fn protected(l: State) -> c_int {
         // SAFETY: the only argument points to `input` below, which outlives the call.

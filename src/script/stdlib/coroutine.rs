@@ -6,8 +6,8 @@ use crate::script::lua::*;
 
 pub(super) const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[(c"resume", resume), (c"wrap", wrap), (c"running", running)];
 
-/// The budget charged per resume. Each coroutine counts its own instructions, so many short ones would never reach the
-/// hook.
+/// The work that each coroutine resume is charged for. Lua counts instructions per coroutine, so a script with many
+/// short coroutines would otherwise never trigger the instruction hook.
 const RESUME_COST: usize = 256 * STEP;
 
 unsafe extern "C-unwind" {

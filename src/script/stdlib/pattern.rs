@@ -186,7 +186,7 @@ impl<'a> Matcher<'a> {
             // SAFETY: the frame owns nothing that the error would skip.
             unsafe { raise(self.l, "missing '[' after '%f' in pattern") };
         }
-        // SAFETY: may raise, as above.
+        // SAFETY: `split_class` may raise an error, and this frame owns nothing that the error would skip.
         let (set, rest) = unsafe { self.split_class(pattern) };
         // SAFETY: the text and the pattern stay alive during a suspension.
         unsafe { charge(self.l, 4 * set.len()) };

@@ -93,8 +93,8 @@ unsafe extern "C-unwind" fn next_match(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn gsub(l: State) -> c_int {
-    // SAFETY: the three values are arguments. The buffer's slot is below the value of `look_up`, which is copied
-    // before it is popped.
+    // SAFETY: the three values are arguments. The buffer's slot is below the value of `call_or_index_replacement`,
+    // which is copied before it is popped.
     unsafe {
         let text = check_bytes(l, 1);
         let mut matcher = Matcher::new(l, text, check_bytes(l, 2));

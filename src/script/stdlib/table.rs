@@ -145,7 +145,8 @@ unsafe extern "C-unwind" fn foreach(l: State) -> c_int {
     }
 }
 
-/// Wraps the second argument so that its calls are charged, if it is a C function and so executes no Lua instructions.
+/// If the second argument is a C function, wraps it so that each call counts against the script's work budget. A C
+/// function executes no Lua instructions, so the instruction hook would not interrupt a loop that calls it.
 unsafe fn meter_callback(l: State) {
     unsafe extern "C-unwind" fn metered(l: State) -> c_int {
         // SAFETY: the upvalue is the callback, and it is moved below the arguments before the call.

@@ -184,7 +184,8 @@ fn garbage_alone_fails_no_script() {
     assert_eq!(eval(engine, body), ":1");
 }
 
-/// A handler runs on top of the frames that raised the error, and is called again for its own errors.
+/// An `xpcall` handler runs on top of the stack frames that raised the error, and is called again for errors that the
+/// handler raises.
 #[test]
 fn error_handlers_on_top_of_deep_recursions_do_not_overflow_the_native_stack() {
     for deep in [
@@ -205,8 +206,8 @@ fn no_error_handler_runs_inside_of_the_parser() {
     assert_eq!(eval(&mut engine(), body), "*2 :1 $24 too many local variables");
 }
 
-/// Lua enlarges the array part first. If allocating the hash part then fails, key 1 is in both parts and `next` loops
-/// forever.
+/// Lua grows a table's array part before its hash part. If the second allocation fails, key 1 is in both parts, and a
+/// traversal with `next` never ends.
 #[test]
 fn the_endless_traversal_of_a_table_that_failed_to_grow_ticks() {
     for (base, convert) in [("1e6", "cjson.encode"), ("1e6", "cmsgpack.pack"), ("0.5", "cmsgpack.pack")] {

@@ -17,7 +17,8 @@ const MAX_DEPTH: usize = 7998;
 const MAX_WAITING_ELEMENTS: i32 = 64;
 /// The maximum number of members kept on the Lua stack before their object is created.
 const MAX_WAITING_MEMBERS: i32 = layout::MAX_KEYS as i32;
-/// Above this Lua stack height, tables are created immediately, which leaves the rest of the stack for nesting.
+/// When the Lua stack is higher than this, tables are created immediately instead of collecting their entries on the
+/// stack first. The rest of the stack stays free for nested containers.
 const MAX_WAITING_HEIGHT: c_int = 512;
 
 /// A JSON token. The value of a scalar token is on the Lua stack.
@@ -111,7 +112,8 @@ pub(super) fn decode(stack: &mut Stack) -> c_int {
     }
 }
 
-/// Stores the value on top and closes the containers that end after it. Returns whether one is still open.
+/// Adds the value on top of the Lua stack to its container, and closes every container that ends after the value.
+/// Returns whether any container is still open.
 fn finish_value(lexer: &mut Lexer, nesting: &mut Nesting<Container>) -> bool {
     while let Some(container) = nesting.items().last_mut() {
         container.add(lexer.stack);
@@ -206,7 +208,8 @@ impl Lexer<'_, '_> {
     #[inline]
     fn skip(&mut self, punctuation: u8) -> bool {
         let found = self.peek() == punctuation;
-        // Not `+= usize::from(found)`: rustc 1.95 miscompiles that when it optimises (SimplifyComparisonIntegral).
+        // This is not written as `+= usize::from(found)`, because an optimisation pass of rustc 1.95
+        // (SimplifyComparisonIntegral) miscompiles that form.
         if found {
             self.offset += 1;
         }

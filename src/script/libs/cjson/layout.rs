@@ -26,7 +26,8 @@ pub(super) fn plan(keys: &[&[u8]]) -> (u8, [u8; MAX_KEYS]) {
     (final_size as u8, order)
 }
 
-/// Simulates a table with one node per key in `order`, and reorders the keys as a rehash visits them: last node first.
+/// Simulates a full Lua hash table that holds the keys in `order`. Reorders the keys into the order in which a rehash
+/// visits them, from the last node to the first.
 fn rehash(order: &mut [u8], hashes: &[usize]) {
     const FREE: u8 = u8::MAX;
     let last = order.len() - 1;

@@ -14,7 +14,7 @@ const POWERS_OF_TEN: [u64; 18] = {
     }
     powers
 };
-/// A double holds every integer of this many digits.
+/// The number of decimal digits up to which a double represents every integer exactly.
 const MAX_EXACT_DIGITS: usize = 15;
 
 /// Writes `number` with at most `precision` (1 to 14) significant digits.
@@ -48,7 +48,8 @@ fn round(magnitude: f64, precision: usize) -> Option<(u64, usize)> {
         Some(exponent) => precision - 1 - exponent as usize,
         None => precision + [1e-1, 1e-2, 1e-3, 1e-4].iter().position(|&power| magnitude >= power)?,
     };
-    // The number is mantissa / 2^shift, and the product has at most 53 + 57 bits.
+    // The number equals `mantissa / 2^shift`. The product of the mantissa and the power of ten has at most 53 + 57
+    // bits, so it fits in a `u128`.
     let bits = magnitude.to_bits();
     let (mantissa, shift) = (bits & ((1 << 52) - 1) | 1 << 52, 1075 - (bits >> 52));
     let scaled = u128::from(mantissa) * u128::from(POWERS_OF_TEN[decimals]);
