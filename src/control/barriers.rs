@@ -34,7 +34,8 @@ impl Barriers {
         self.request(io, BarrierWork::HoldWrites { why, hold: false }, Box::new(|_, _, _| ()));
     }
 
-    /// Ends the barrier in progress and returns its continuation. Run it, then call [`Self::start_next`].
+    /// Ends the barrier in progress and returns its continuation. The caller must run the continuation and then call
+    /// [`Self::start_next`].
     pub(crate) fn finish(&mut self) -> Option<AfterBarrier> {
         self.running.take()
     }

@@ -20,7 +20,7 @@ use crate::snapshot::{SnapshotFormat, SnapshotHeader};
 pub(super) struct CutRequest {
     pub id: u64,
     pub format: SnapshotFormat,
-    /// The shards log writes from the cut on.
+    /// Whether the shards must log all writes that follow the snapshot.
     pub logs: bool,
 }
 
@@ -33,11 +33,11 @@ pub(super) struct Cut {
     pub changes: u64,
 }
 
-/// A continuation that runs when a snapshot is cut.
+/// A callback that runs when all shards have started a snapshot.
 type WhenCut = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, Cut)>;
 
 impl CutRequest {
-    /// Queues the barrier that cuts the snapshot.
+    /// Queues the barrier at which all shards start the snapshot.
     fn queue(self, io: &mut ShardIo, config: &Config, barriers: &mut Barriers, then: WhenCut) {
         let CutRequest { id, format, logs } = self;
         let stats = Arc::new(CutStats::new(config.databases as usize));

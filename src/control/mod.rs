@@ -58,7 +58,7 @@ const SIGNALS: u32 = 0;
 /// The interval of the control executor's periodic work.
 const TIMER_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What every part may read.
+/// The shared state, configuration and command table, which every part of the control executor may read.
 pub(crate) struct Env {
     shared: Arc<Shared>,
     config: Arc<Config>,
@@ -245,8 +245,8 @@ impl Service for ControlExecutor {
     /// Finishes a tick after all its events and messages have been handled.
     #[inline]
     fn end_tick(&mut self, io: &mut ShardIo) {
-        // Handle signals after the messages, which carry the writes acknowledged before the signal. Replicas must get
-        // those.
+        // Handle signals after messages. The messages carry writes that were acknowledged before the signal, and
+        // replicas must receive these writes before a shutdown.
         if mem::take(&mut self.signalled) {
             self.handle_signals(io);
         }

@@ -18,7 +18,7 @@ use crate::config::PrimaryAddress;
 use crate::shard::ShardIo;
 use crate::shard::mesh::tasks::Answer;
 
-/// A queued role change: the primary to follow, and the requester's answer.
+/// A queued role change: the primary to follow, and the handle for replying to the requester.
 type RoleChange = (Option<PrimaryAddress>, Answer<Option<bool>>);
 
 #[derive(Default)]

@@ -39,7 +39,7 @@ struct PendingShutdown {
     wait: Option<u64>,
     /// Set once writers are stopped: all their batches are below this number.
     stopped_at: Option<u64>,
-    /// The stream from this node's primary is paused, or the files could never catch up.
+    /// Whether the shutdown has paused the primary's stream. Without the pause, the files would never catch up with it.
     holds_stream: bool,
     /// The deadline for waiting for replicas.
     deadline: Instant,
@@ -68,7 +68,7 @@ impl ShutdownState {
         self.pending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over))
     }
 
-    /// Starts a shutdown unless one is pending, and adds `answer` to it.
+    /// Registers a pending shutdown if there is none yet, and adds `answer` to the replies that the shutdown owes.
     fn register(&mut self, how: Shutdown, answer: Option<Answer<bool>>) -> &mut PendingShutdown {
         let ending = self.pending.get_or_insert_with(|| {
             self.count += 1;
@@ -88,8 +88,8 @@ impl ShutdownState {
         ending
     }
 
-    /// Whether the stream has every write made before writers were stopped. The barrier's confirmation can overtake
-    /// another shard's last batch.
+    /// Whether the stream contains every write made before clients were paused. The barrier alone does not prove this,
+    /// because its confirmation can arrive before another shard's last batch.
     pub(super) fn has_last_writes(&self, stream: &Stream) -> bool {
         let stopped_at = self.pending.as_ref().and_then(|ending| ending.stopped_at);
         stopped_at.is_some_and(|number| stream.next_number() >= number)
@@ -153,8 +153,8 @@ impl ControlExecutor {
         if !waits && !saves_snapshot(how, &self.env.config) && !self.files.has_aof() {
             return self.end_process(io);
         }
-        // Lag can be judged only after the barrier: acknowledged writes may still be in flight, and clients write until
-        // then.
+        // Check the replicas' lag only after the barrier. Until then, clients can still write and acknowledged writes
+        // may be in flight.
         let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
             let is_wanted = |of: &&mut PendingShutdown| of.number == ending;
             let Some(ending) = executor.shutdown.pending.as_mut().filter(is_wanted) else {
@@ -177,8 +177,8 @@ impl ControlExecutor {
         self.barriers.request(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: true }, Box::new(after));
     }
 
-    /// Handles SHUTDOWN NOSAVE during a busy script. No barrier can pass, so it waits only for the logged writes to be
-    /// synced.
+    /// Handles SHUTDOWN NOSAVE while a script is busy. The script blocks all barriers, so the shutdown waits only until
+    /// the writes already logged are synced to disk.
     fn shut_down_during_script(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
         if !self.files.has_complete_aof() || self.roles.is_replica(&self.replica) {
             return self.end_process(io);
@@ -265,7 +265,7 @@ impl ControlExecutor {
         io.post(0, Message::order(Order::ShutDown));
     }
 
-    /// SHUTDOWN ABORT. Returns whether there was a shutdown to abort.
+    /// Handles SHUTDOWN ABORT. Returns whether there was a shutdown to abort.
     pub(crate) fn abort_shutdown(&mut self, io: &mut ShardIo) -> bool {
         let Some(PendingShutdown { wait, answers, holds_stream, .. }) = self.shutdown.pending.take() else {
             return false;

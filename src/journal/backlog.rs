@@ -17,7 +17,8 @@ use bytes::Bytes;
 
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
-/// Bounds of the block size. Within them a block is a sixteenth of the backlog, so little more than `size` is kept.
+/// The smallest block size. A block is a sixteenth of the backlog size, clamped between this and `MAX_BLOCK_BYTES`, so
+/// the backlog holds little more than its configured size.
 const MIN_BLOCK_BYTES: usize = 16 << 10;
 const MAX_BLOCK_BYTES: usize = 64 << 10;
 
@@ -60,12 +61,12 @@ impl Backlog {
         }
     }
 
-    /// `repl-backlog-size`.
+    /// Returns the configured size in bytes (`repl-backlog-size`).
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Takes effect with the next [`Backlog::trim`].
+    /// Changes the configured size. Excess bytes are dropped by the next [`Backlog::trim`].
     pub fn set_size(&mut self, size: u64) {
         self.size = size.max(MIN_SIZE);
     }
@@ -112,7 +113,8 @@ impl Backlog {
 
     /// Appends `bytes`, as a separate block without copying if their size is suitable.
     pub fn append_owned(&mut self, bytes: Vec<u8>) {
-        // Blocks are dropped whole, so a larger one would retain too much memory for a few needed bytes.
+        // Blocks are only dropped whole. A very large block would keep too much memory alive when only a few of its
+        // bytes are needed.
         let range = MIN_BLOCK_BYTES..=(self.size / 4).max(MAX_BLOCK_BYTES as u64) as usize;
         if !range.contains(&bytes.len()) || bytes.capacity() > bytes.len() + bytes.len() / 2 {
             return self.append(&bytes);

@@ -98,8 +98,9 @@ impl History {
         }
     }
 
-    /// Checks whether a replica of history `id` that requests byte `asked` can resync partially, and returns its
-    /// offset. `kept` holds the numbers of the backlog's first byte and of the byte after its last.
+    /// Checks whether a replica can resync partially, and returns its offset. `id` and `asked` are the replication ID
+    /// and the byte number from its PSYNC. `kept` is the number of the backlog's first byte and the number of the byte
+    /// after its last.
     pub fn can_continue(&self, id: &[u8], asked: i64, kept: Option<(u64, u64)>) -> Result<u64, Refusal> {
         let is = |known: &str| id.eq_ignore_ascii_case(known.as_bytes());
         if !is(&self.id) {

@@ -20,7 +20,7 @@ pub struct LogBatch {
     pub number: u64,
     /// Concatenated RESP commands.
     pub bytes: Vec<u8>,
-    /// The databases of the commands, as runs in byte order.
+    /// The database of each group of consecutive commands, in the order of `bytes`.
     pub runs: Vec<Run>,
 }
 
@@ -104,7 +104,7 @@ impl LogBlock {
 #[derive(Debug, Default)]
 pub struct Sequencer {
     next: AtomicU64,
-    /// Bytes that are closed and not merged yet.
+    /// The total size of the batches that shards have sent and that the control executor has not merged yet.
     unmerged_bytes: AtomicUsize,
     /// A shard has paused writers until the unmerged bytes decrease.
     waited_for: AtomicBool,
@@ -112,7 +112,8 @@ pub struct Sequencer {
     held: AtomicBool,
 }
 
-/// The limit on bytes waiting for the control executor. Above it, writing clients are not read until half is merged.
+/// The limit on logged bytes that the control executor has not merged yet. Above it, shards stop reading from writing
+/// clients until the amount has dropped to half the limit.
 pub const BACKPRESSURE_BYTES: usize = 16 << 20;
 
 /// Former name of [`BACKPRESSURE_BYTES`].
@@ -154,7 +155,7 @@ impl Sequencer {
     }
 }
 
-/// Batches whose buffers have grown beyond this are not kept for reuse.
+/// The most buffer capacity that is reserved in advance for the next batch.
 const KEEP_BYTES: usize = 256 << 10;
 
 /// The write log of one shard.

@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 
 use super::log::LogBatch;
 
-/// How far ahead of the next number a batch may be. Even [`super::log::BACKPRESSURE_BYTES`] of the smallest batches
-/// stay far below it, so only a corrupt number reaches it.
+/// The largest allowed distance between an arriving batch number and the next number to merge. Backpressure
+/// ([`super::log::BACKPRESSURE_BYTES`]) keeps the real distance far smaller, so only a corrupt number exceeds it.
 const MAX_AHEAD: u64 = 1 << 22;
 
 /// Puts batches into the order of their numbers.

@@ -34,7 +34,7 @@ pub enum CutAt {
     Offset { offset: u64, db: u32 },
 }
 
-/// The candidate positions of a cut that has been requested but not yet located.
+/// The state needed to find the stream offset of a snapshot that has been requested.
 struct PendingCut {
     /// The number of the batch at `begins[0]`.
     number: u64,
@@ -42,7 +42,7 @@ struct PendingCut {
     begins: Vec<u64>,
     /// The offset when the snapshot was requested.
     from: u64,
-    /// The number of the first batch after the cut, once it is known and until that batch is merged.
+    /// The number of the first batch after the snapshot. `None` until the shards have reported it.
     at: Option<u64>,
 }
 
@@ -56,7 +56,8 @@ pub struct Stream {
     merge: Merge,
     backlog: Option<Backlog>,
     backlog_bytes: u64,
-    /// Whether the backlog can serve partial resyncs. False if it was created for a cut that is still pending.
+    /// Whether the backlog can serve partial resyncs. False if it was created for a snapshot that the shards have not
+    /// started yet.
     live: bool,
     /// The stream's current database; `None` forces a SELECT before the next command.
     selected: Option<u16>,
@@ -113,7 +114,8 @@ impl Stream {
 
     // Input
 
-    /// Adds a shard's batch. Returns the offset of the cut if this batch resolves it.
+    /// Adds a shard's batch to the stream. Returns the stream offset of the pending snapshot, if this batch makes it
+    /// known.
     pub fn push(&mut self, batch: Box<LogBatch>) -> Option<u64> {
         self.merge.push(batch);
         let mut cut = self.cut_is_next();
@@ -128,7 +130,7 @@ impl Stream {
     fn append_batch(&mut self, mut batch: LogBatch) {
         if let Some(awaited) = &mut self.awaited {
             awaited.begins.push(self.history.offset());
-            // The cut may turn out to be before this batch.
+            // A replica may start reading at this batch after the pending snapshot, so repeat the SELECT.
             self.selected = None;
         }
         if self.backlog.is_none() {
@@ -178,7 +180,8 @@ impl Stream {
 
     // Cuts
 
-    /// Prepares for a requested snapshot: any later batch may be the first after the cut.
+    /// Starts recording the offset of each batch, because a snapshot has been requested and any later batch may be the
+    /// first one after it.
     pub fn await_cut(&mut self) {
         if self.backlog.is_none() {
             // Offsets did not count the writes made without a backlog, so the old history cannot be continued.
@@ -213,7 +216,7 @@ impl Stream {
         }
     }
 
-    /// Returns the offset of the cut if the next batch to be merged is the first one after the cut.
+    /// Returns the stream offset of the pending snapshot, if all batches before the snapshot have just been merged.
     fn cut_is_next(&mut self) -> Option<u64> {
         if self.awaited.as_ref()?.at? != self.merge.next_number() {
             return None;
@@ -223,7 +226,7 @@ impl Stream {
         Some(self.history.offset())
     }
 
-    /// Cancels the awaited cut.
+    /// Stops waiting for the offset of a requested snapshot.
     pub fn cancel_cut(&mut self) {
         self.awaited = None;
         if !self.live && !self.is_followed() {
@@ -245,7 +248,8 @@ impl Stream {
         self.followers.remove(follower.0);
     }
 
-    /// Registers, moves or unregisters a follower, so that it is at `offset`; `None` if it needs nothing.
+    /// Moves a reader of the stream to `offset`, registering it if necessary. An `offset` of `None` unregisters the
+    /// reader.
     pub fn update_follower(&mut self, follower: &mut Option<Follower>, offset: Option<u64>) {
         if let Some(old) = follower.take() {
             self.unregister(old);
@@ -258,14 +262,14 @@ impl Stream {
         self.followers[follower.0]
     }
 
-    /// Returns the lowest offset still needed. A pending cut also holds the stream back, because followers will start
-    /// reading there.
+    /// Returns the lowest offset that must be kept. This includes the offset at which a pending snapshot was requested,
+    /// because its readers will start there or later.
     fn needed(&self) -> Option<u64> {
         let cut = self.awaited.as_ref().map(|awaited| awaited.from);
         self.followers.iter().map(|(_, offset)| *offset).chain(cut).min()
     }
 
-    /// Whether the stream has to stay on.
+    /// Whether a registered reader or a pending snapshot still needs the stream.
     pub fn is_followed(&self) -> bool {
         self.needed().is_some()
     }
@@ -319,7 +323,8 @@ impl Stream {
         self.history.can_continue(id, asked, kept)
     }
 
-    /// Returns the backlog for reading, even if its cut is still pending: it holds all bytes after that cut.
+    /// Returns the backlog for reading. Unlike [`Stream::backlog`], this includes a backlog that was created for a
+    /// pending snapshot.
     pub fn bytes(&self) -> Option<&Backlog> {
         self.backlog.as_ref()
     }

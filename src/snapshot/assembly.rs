@@ -36,9 +36,9 @@ pub(crate) enum Delivery {
 /// A snapshot's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Requested, but not cut yet.
+    /// The snapshot has been requested, but the shards have not started it yet.
     Starting,
-    /// Cut, and the shards are sending chunks.
+    /// The shards have started the snapshot and are sending chunks.
     Running,
     /// All chunks have arrived.
     Complete,
@@ -51,7 +51,7 @@ struct Piece {
     /// The snapshot offset at which the piece ends.
     end: u64,
     bytes: Bytes,
-    /// The shard that sent the piece, and the flow-control credit in bytes that it gets back once all readers have the
+    /// The shard that sent this piece, and the number of bytes that the shard may send again once all readers have the
     /// piece.
     credit: Option<(usize, usize)>,
 }
@@ -79,9 +79,9 @@ pub(crate) struct Snapshot {
     pub format: SnapshotFormat,
     pub delivery: Delivery,
     pub stage: Stage,
-    /// `rdbchecksum`. A snapshot sent over the network always has a checksum.
+    /// Whether the RDB data ends with a checksum (`rdbchecksum`). Always true for a snapshot sent over the network.
     pub has_checksum: bool,
-    /// The cut's offset in the replication stream, once known.
+    /// The replication offset that the snapshot corresponds to, once known.
     pub offset: Option<u64>,
     framing: Framing,
     pieces: VecDeque<Piece>,
@@ -93,7 +93,7 @@ pub(crate) struct Snapshot {
     waiting: VecDeque<Chunk>,
     /// The number of shards that have not sent their last chunk.
     shards_left: u32,
-    /// Chunks that arrived before the cut's offset was known.
+    /// Chunks that arrived before the snapshot's replication offset was known.
     early: Vec<Chunk>,
     sinks: Vec<Progress>,
 }
@@ -119,7 +119,7 @@ impl Snapshot {
         }
     }
 
-    /// Writes the snapshot's header after the cut. `position` is the cut's position in the stream, if it has one.
+    /// Writes the snapshot's header. `position` is the snapshot's position in the replication stream, if it has one.
     pub(crate) fn begin(&mut self, header: &SnapshotHeader, position: Option<StreamPosition<'_>>) {
         debug_assert_eq!(self.stage, Stage::Starting);
         self.stage = Stage::Running;
@@ -147,8 +147,8 @@ impl Snapshot {
         }
     }
 
-    /// Keeps a chunk until the cut's offset is known. Flow control limits how many chunks the shards can send
-    /// meanwhile.
+    /// Buffers a chunk until the snapshot's replication offset is known. Flow control limits how many chunks the shards
+    /// can send meanwhile.
     pub(crate) fn defer_chunk(&mut self, chunk: Chunk) {
         self.early.push(chunk);
     }
@@ -265,8 +265,8 @@ impl Snapshot {
         self.sinks[sink.0].confirmed
     }
 
-    /// Drops the pieces before `to` that all sinks have confirmed. Calls `grant` with each piece's shard and the bytes
-    /// that it may send in return.
+    /// Drops the pieces before offset `to` that all sinks have confirmed. For each dropped piece, calls `grant` with
+    /// the shard that sent it and the number of additional bytes that the shard may send.
     pub(crate) fn release(&mut self, to: u64, mut grant: impl FnMut(usize, usize)) {
         let to = self.sinks.iter().fold(to, |to, progress| to.min(progress.confirmed));
         while self.pieces.front().is_some_and(|piece| piece.end <= to)

@@ -19,7 +19,7 @@ pub(crate) enum SnapshotFormat {
     Frames,
 }
 
-/// Metadata about the node at the moment of the cut.
+/// Metadata about the node at the moment when the snapshot was taken.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotHeader {
     pub unix_s: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Chunk {
     /// The snapshot's ID.
     pub id: u64,
     pub shard: usize,
-    /// The database of all its records. A frame also records this itself.
+    /// The database of all records in this chunk. In the frame format, `data` also contains this number.
     pub db: u32,
     /// The last record continues in this shard's next chunk, and no other shard's chunk may come between them.
     pub open: bool,

@@ -25,7 +25,7 @@ const RESOLVED: u32 = 19;
 
 /// The maximum number of links: two for each of 2000 nodes, plus a reserve. Further connections are closed immediately.
 pub const MAX_LINKS: usize = 4096;
-/// The limit that applies with `cluster-link-sendbuf-limit 0`.
+/// The size limit of a link's send buffer when `cluster-link-sendbuf-limit` is 0.
 const DEFAULT_SEND_LIMIT_BYTES: usize = 1 << 30;
 /// The send buffer limit of an incoming link, which carries only replies. Any peer could send PINGs without reading.
 const MAX_UNSENT_ANSWER_BYTES: usize = 8 << 20;

@@ -71,22 +71,24 @@ pub(crate) struct ClusterSide {
     /// The primary that the shards were last ordered to follow.
     primary: Option<PrimaryAddress>,
     is_changing_role: bool,
-    /// Counts pauses and resumes, so that the barrier of one pause is not mistaken for that of the next.
+    /// The number of write pauses and resumes so far. It identifies the pause that a completed barrier belongs to.
     pauses: u64,
     /// The first batch number after the write pause, until the pause has been reported to the state machine.
     paused_at: Option<u64>,
 
-    /// Actions delayed to keep the module's invariants.
+    /// The state machine's actions that wait until a change has been saved to disk or applied by the shards.
     held: Vec<Action>,
     bus_held_since_ms: Option<u64>,
     /// The time limit for the current or next delay of bus messages.
     hold_ms: u64,
-    /// Whether imported slots were claimed during this delay. The shards then also wait for the disk: after a restart
-    /// without the claim, the node would delete keys that clients had written.
+    /// Whether this node claimed imported slots while bus messages were being delayed. If so, the shards get the new
+    /// topology only after it is saved. Otherwise a restart could lose the claim and delete keys that clients had
+    /// written.
     is_claiming: bool,
     /// Delayed command replies. At most one per client.
     replies: Vec<HeldReply>,
-    /// See [`ClusterControl::AwaitTopology`]. At most one per client.
+    /// The pending [`ClusterControl::AwaitTopology`] requests, which are answered when all shards have applied the
+    /// topology. There is at most one per client.
     awaiting_topology: Vec<Answer<()>>,
 }
 
@@ -95,7 +97,7 @@ struct HeldReply {
     reply: Result<Out, Error>,
     awaits_disk: bool,
     awaits_role: bool,
-    /// Whether the command is SAVECONFIG, which has no effect other than the write.
+    /// Whether the command is CLUSTER SAVECONFIG, whose only effect is to write `nodes.conf`.
     only_saves: bool,
 }
 
@@ -219,8 +221,8 @@ impl ClusterSide {
         let request = Request { name, args: args.args(), viewer, has_keys, from_primary, unsent_bytes };
         let reply = build_reply(proto, |out| self.machine.command(&request, now_ms, out));
         let awaits_disk = self.note_changes() && !from_primary;
-        // A role change needs all locks and the end of the primary's stream. A caller that holds locks, or is that
-        // stream, would deadlock if its reply waited for the change.
+        // A role change needs all key locks and waits for the primary's stream to end. If the command holds locks or
+        // came from that stream, delaying its reply until the change would deadlock.
         let awaits_role = !holds_locks && !from_primary && primary != self.machine.primary_address();
         self.replies.push(HeldReply { answer, reply, awaits_disk, awaits_role, only_saves: name == "saveconfig" });
     }
@@ -347,7 +349,8 @@ impl ClusterSide {
 
     /// Saves `nodes.conf`, updates the shards and releases replies. Returns the actions that are due.
     ///
-    /// The node's stream is at `offset`, and has all batches below `next_number`.
+    /// `offset` is the end of the node's replication stream. The stream contains all batches numbered below
+    /// `next_number`.
     fn settle(&mut self, io: &mut ShardIo, next_number: u64, offset: u64) -> Vec<Action> {
         // Wait until the stream has every batch from before the pause: the barrier's notification can overtake another
         // shard's last batch.
@@ -397,7 +400,8 @@ impl ControlExecutor {
     /// Called once the data is loaded. The bus starts as soon as the shards have reported which slots have keys.
     pub(super) fn join_cluster(&mut self, io: &mut ShardIo) {
         if self.roles.is_replica(&self.replica) {
-            // The append-only file lacks the end of an import that a restart of the primary interrupted.
+            // If a restart of the primary interrupted an import, the append-only file never records the end of that
+            // import.
             self.migrations.forget_inherited(&mut self.replica);
         } else {
             self.migrations.forget_inherited_removals(&mut self.replica);

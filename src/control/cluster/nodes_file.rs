@@ -27,7 +27,7 @@ pub(super) struct NodesFile {
     /// `None` only during `drop`.
     writer: Option<Worker<String, io::Result<()>>>,
     is_writing: bool,
-    /// Whether the table has changed since the last write began.
+    /// Whether the cluster's node table has changed since the last write of the file began.
     is_stale: bool,
     /// Why the last write failed, and when.
     failure: Option<(io::Error, u64)>,
@@ -79,8 +79,8 @@ impl NodesFile {
         }
     }
 
-    /// Collects the result of a write: whether the table is on disk. Returns `None` if the table has changed again
-    /// meanwhile.
+    /// Collects the result of a finished write, and returns whether the write succeeded. Returns `None` if no write has
+    /// finished, or if the node table has changed since the write began.
     pub(super) fn take_result(&mut self, now_ms: u64) -> Option<bool> {
         self.signal.take();
         let result = self.writer.as_ref()?.done().pop()?;

@@ -17,9 +17,9 @@ use crate::persistence::schedule::Retry;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
 
-/// The state of the node's other parts that decides what the append-only file must do at this moment.
+/// The conditions elsewhere in the node that decide when the append-only file is synced or closed.
 struct Demands {
-    /// The process is about to exit, and the stream has its last writes.
+    /// Whether the process is about to exit and the replication stream already contains the final writes.
     closes: bool,
     /// This replica has yet to receive its primary's data set.
     awaits_data: bool,
@@ -44,8 +44,8 @@ impl Files {
         self.publish_disk_errors(io, env);
     }
 
-    /// Submits the due work to the AOF writer and releases anything that waits for it. Returns whether the wait for
-    /// the exit has ended.
+    /// Submits pending writes and syncs to the AOF writer, and releases the replies whose data is on disk. Returns true
+    /// if a shutdown was waiting for the file and may now exit.
     fn pump(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, demands: Demands) -> bool {
         let Demands { closes, awaits_data, is_replica, cluster_waits } = demands;
         let (ends, saves) = (self.is_exiting, self.saving.is_some());
@@ -66,8 +66,8 @@ impl Files {
                 if closes && log.is_idle(stream) {
                     log.close();
                 }
-                // The file is useless without its first base snapshot, so the exit waits for it. A replica that is
-                // still waiting for its primary's data need not.
+                // The file is useless without its first base snapshot, so the exit waits for that snapshot. The
+                // exception is a replica that has not received its primary's data yet.
                 let is_whole = log.has_base || awaits_data;
                 (is_whole || log.failed.is_some()) && log.is_idle(stream)
             }
@@ -85,7 +85,8 @@ impl Files {
         exits
     }
 
-    /// Reacts to progress or replacement of the file: updates what the stream must keep, and releases waiting replies.
+    /// Called when the append-only file has been synced further or replaced. Updates the offset from which the stream
+    /// must be kept in memory, and releases waiting replies.
     pub(super) fn on_aof_progress(&self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide) {
         let log = self.log.as_ref();
         primary.machine.saved_to(log.and_then(AofWriter::needed_offset), log.is_some_and(|log| log.has_base));
@@ -102,8 +103,8 @@ impl Files {
         }
     }
 
-    /// Pauses writers, and the stream from this node's primary, while the disk lags too far. Returns whether the pause
-    /// has just ended, in which case the caller resumes that stream.
+    /// Pauses client writes and the primary's stream while the append-only file lags too far behind. Returns true if
+    /// the pause has just ended. The caller must then resume the primary's stream.
     pub(super) fn hold_for_disk(&mut self, io: &mut ShardIo, shared: &Shared, primary: &PrimarySide) -> bool {
         let is_late = self.log.as_ref().is_some_and(|log| log.is_lagging(primary.machine.stream()));
         self.is_disk_lagging = is_late;

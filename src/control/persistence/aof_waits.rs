@@ -11,16 +11,16 @@ const NOT_WRITTEN: Error =
     Error::text("ERR The command took effect, but the append-only file cannot be written. Check server logs.");
 
 pub(super) struct LogWait {
-    /// The writes are in the batches below this number.
+    /// The command waits for all journal batches numbered below this value.
     number: u64,
-    /// The end of those batches in the stream, once they are merged.
+    /// The stream offset at which the awaited batches end. `None` until they have been merged.
     offset: Option<u64>,
     answer: Answer<Saved>,
 }
 
 impl Files {
-    /// Makes a later `pump_aof` answer when the batches below `number` are on disk, or when no append-only file is in
-    /// effect.
+    /// Registers `answer` to be sent once all batches below `number` are on disk. If there is no append-only file, the
+    /// next `pump_aof` sends it.
     pub(crate) fn await_sync(&mut self, number: u64, answer: Answer<Saved>) {
         self.log_waits.push(LogWait { number, offset: None, answer });
     }

@@ -25,7 +25,7 @@ use crate::snapshot::assembly::flushed_rdb;
 /// Empty snapshots that are being written.
 pub(super) struct EmptySnapshots {
     writer: Worker<(Destination, Vec<u8>), io::Result<u64>>,
-    /// In the order of the writer's jobs; at most one per client.
+    /// The FLUSHALL commands that wait for the writer thread, in job order. There is at most one per client.
     flushes: VecDeque<Flush>,
 }
 
@@ -46,7 +46,7 @@ fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
 }
 
 impl Files {
-    /// Starts replacing `dump.rdb` with an empty snapshot. The flush is answered when that has ended.
+    /// Starts replacing `dump.rdb` with an empty snapshot. FLUSHALL is answered when the write has finished.
     fn empty_snapshot(&mut self, io: &mut ShardIo, env: &Env, flush: Flush) {
         match self.begin_emptying(io, env) {
             Ok(emptying) => emptying.flushes.push_back(flush),
@@ -73,7 +73,8 @@ impl Files {
         Ok(self.emptying.insert(emptying))
     }
 
-    /// Answers the flushes whose files are written. The thread ends with the last one.
+    /// Answers the FLUSHALL commands whose empty snapshots have been written. Stops the writer thread when no command
+    /// is left.
     pub(super) fn on_emptying(&mut self, io: &mut ShardIo, env: &Env) {
         let Some(mut emptying) = self.emptying.take() else { return };
         for result in emptying.writer.done() {
@@ -91,7 +92,8 @@ impl Files {
                 info!("DB saved on disk: {bytes} bytes");
                 Ok(())
             }
-            // Without a file, as in a read-only folder, no key can reappear. This failure must not block later writes.
+            // If no snapshot file exists, as in a read-only folder, the flushed keys cannot reappear. The failure is
+            // then harmless and must not block later writes.
             Err(error) if matches!(Path::new(&env.config.dbfilename).try_exists(), Ok(false)) => {
                 warn!("No {name} can be written after FLUSHALL: {error}");
                 return flush.answer.send(io, Ok(()));

@@ -77,22 +77,24 @@ pub(crate) struct Files {
     log: Option<AofWriter>,
     /// Commands waiting for the append-only file to be synced; at most one per client.
     log_waits: Vec<LogWait>,
-    /// Set while the append-only file restarts in another `dir`: the old file has all batches below this number.
+    /// Set while the append-only file is being recreated in a new `dir`. The old file contains all batches below this
+    /// number.
     moving: Option<u64>,
     /// `appendonly` is off, and `log` exists only for one BGREWRITEAOF.
     rewrites_only: bool,
     /// The disk lags too far to accept more writes.
     is_disk_lagging: bool,
-    /// Previous writer threads that may still be running. Their successors join them before writing the same files.
+    /// The previous AOF writer thread, which may still be running. The next writer thread joins it before writing the
+    /// same files.
     previous_aof_thread: Option<JoinHandle<()>>,
     previous_save_thread: Option<JoinHandle<()>>,
     restore: Option<Box<Restore>>,
-    /// Locks that keep other nodes from writing the files, and the folder that they are in.
+    /// The file locks that keep other nodes from writing this node's files.
     locks: Vec<Lock>,
     folder: PathBuf,
-    /// The value of `dbfilename` at the last time that the locks on earlier snapshot names were released.
+    /// The last applied value of `dbfilename`. When the directive changes, the lock on the old file is released.
     snapshot_name: OsString,
-    /// Whether a save or a rewrite is scheduled to start as soon as possible.
+    /// Whether a save of `dump.rdb` is scheduled to start as soon as possible.
     is_save_scheduled: bool,
     is_rewrite_scheduled: bool,
     save_retry: Retry,
@@ -160,13 +162,13 @@ impl Files {
         self.restore.as_ref().map(|restore| restore.status())
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the persistence counters, for CONFIG RESETSTAT.
     pub(crate) fn reset_stats(&mut self) {
         self.stats =
             PersistenceStatus { saves: 0, rewrites: 0, rewrite_failures: 0, delayed_syncs: 0, ..self.stats.clone() };
     }
 
-    /// For INFO.
+    /// Returns the persistence statistics that INFO shows.
     pub(crate) fn stats(&self, stream: &crate::journal::stream::Stream) -> PersistenceStatus {
         let seconds_of = |purpose| {
             let saving = self.saving.as_ref().filter(|saving| saving.purpose == purpose);
@@ -209,13 +211,13 @@ impl Files {
         self.log.is_some() && !self.rewrites_only
     }
 
-    /// Whether there is an append-only file that needs no snapshot to be complete.
+    /// Whether an append-only file exists and its base snapshot has been written.
     pub(crate) fn has_complete_aof(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.has_base)
     }
 
-    /// Makes the process exit once the append-only file has all writes. Returns whether the file lacks its first base,
-    /// which may then be retried at once.
+    /// Makes the process exit once the append-only file has all writes. Returns true if the file has no base snapshot
+    /// yet. In that case the retry delay is cleared, so that a rewrite can start immediately.
     pub(crate) fn begin_exit_wait(&mut self) -> bool {
         self.is_exiting = true;
         let lacks_base = self.log.as_ref().is_some_and(|log| !log.has_base);

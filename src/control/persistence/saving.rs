@@ -122,7 +122,7 @@ fn work(target: Target, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(
 }
 
 impl Files {
-    /// Locks `dump.rdb`, and returns the destination of a snapshot that is newer than all before.
+    /// Locks `dump.rdb` and returns the destination for a new snapshot, which supersedes all earlier snapshots.
     pub(super) fn snapshot_destination(&mut self, config: &Config) -> io::Result<Destination> {
         let path = Path::new(&config.dbfilename);
         self.lock(path).map_err(io::Error::other)?;
@@ -135,7 +135,8 @@ impl Files {
         Ok(destination)
     }
 
-    /// Starts the writer thread: for a base at `place`, otherwise for `dump.rdb` under a temporary name.
+    /// Starts the thread that writes the snapshot. If `place` is given, the thread writes an AOF base file at that
+    /// path. Otherwise it writes `dump.rdb` under a temporary name.
     pub(super) fn open_snapshot_file(
         &mut self,
         io: &mut ShardIo,
@@ -179,7 +180,8 @@ impl Files {
         }
     }
 
-    /// Grants the shards credit for the bytes that are written, and finishes the file after the last of them.
+    /// Lets the shards send as many more snapshot bytes as have been written to disk. Finishes the file once the whole
+    /// snapshot is written.
     fn finish_snapshot(&mut self, io: &mut ShardIo, primary: &mut PrimarySide) {
         let Some(saving) = &mut self.saving else { return };
         let Some(file) = &saving.file else { return };
@@ -319,7 +321,7 @@ impl ControlExecutor {
         }
     }
 
-    /// Continues the save once the cut's stream offset is known.
+    /// Continues the save once the replication offset of the snapshot is known.
     pub(in crate::control) fn on_save_cut_offset(&mut self, io: &mut ShardIo, offset: u64) {
         let Some(saving) = &self.files.saving else { return };
         let db = match &saving.cut {

@@ -81,8 +81,8 @@ impl Files {
         }
     }
 
-    /// Whether to save even though no save point is due. This is needed after a full sync, which does not add to the
-    /// change count, and after a failed save, which blocks the writes that would make a save point due.
+    /// Whether to save even though no save point is due. There are two cases. A full sync replaces the data without
+    /// adding to the change count. A failed save blocks the writes that would make a save point due.
     fn is_renewal_due(&self, config: &Config) -> bool {
         let has_failed = self.stats.last_save.is_some_and(|(is_well, _)| !is_well);
         let is_needed = self.snapshot_is_stale || has_failed && !config.save.0.is_empty();

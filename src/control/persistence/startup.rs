@@ -69,7 +69,7 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
     }
     let names = names(config);
     leftovers::remove_snapshots(Path::new("."), found.locks.iter().find_map(Lock::killed_pid));
-    // Read the times before opening, which may write a manifest.
+    // Read the modification times first, because opening the append-only file may write its manifest.
     let (snapshot_time, log_time) = (modified(snapshot), log_modified(&names));
     if config.appendonly {
         found.files = AppendOnly::open(Disk::here(), &names.folder, &names.file).map_err(|error| error.to_string())?;
@@ -122,7 +122,8 @@ fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).and_then(|file| file.modified()).ok()
 }
 
-/// When the append-only file was last known to be current. Saving a snapshot beside it updates its manifest's time.
+/// Returns the last time at which the append-only file was known to be up to date. Saving an RDB snapshot also counts,
+/// because it updates the modification time of the AOF manifest.
 fn log_modified(names: &Names) -> Option<SystemTime> {
     let path = PathBuf::from(byte_text::decode_os(&manifest_name(&names.folder, &names.file)));
     let Some(manifest) = fs::read(&path).ok().and_then(|text| Manifest::parse(&text).ok()) else {
@@ -136,8 +137,9 @@ fn log_modified(names: &Names) -> Option<SystemTime> {
         .flatten()
 }
 
-/// Handles a snapshot that is newer than the append-only file. File times cannot prove which of the two has the right
-/// data, so the configuration decides, and the snapshot is kept out of the way of the next save.
+/// Keeps an RDB file that is newer than the append-only file under another name, so that the next save does not
+/// overwrite it. File times cannot prove which file has the right data, so the configuration decides which one is
+/// loaded.
 fn keep_newer_snapshot(snapshot: &Path, names: &Names) -> Result<(), String> {
     let (name, folder) = (snapshot.display(), &names.folder);
     if !snapshot.is_file() {
@@ -158,7 +160,7 @@ fn keep_newer_snapshot(snapshot: &Path, names: &Names) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the position annotation that starts an increment.
+/// Returns the annotation that records the replication position at the start of an incremental AOF file.
 pub(super) fn head(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
     let mut head = Vec::new();
     Annotation::Position(StreamPosition { db: db.into(), replication_id, offset }).write(&mut head);

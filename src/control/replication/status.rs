@@ -70,7 +70,7 @@ impl ControlExecutor {
         status
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the replication, persistence and cluster counters, for CONFIG RESETSTAT.
     pub(crate) fn reset_stats(&mut self) {
         let counters = self.raw_status().counters;
         self.stats.reset(&counters);

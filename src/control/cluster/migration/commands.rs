@@ -17,7 +17,8 @@ use crate::resp::{Args, Out, Proto, Writer};
 use crate::shard::{Handover, ShardIo};
 use crate::slots::{SlotSet, Topology};
 
-/// How long after CLUSTER MIGRATION CANCEL an already invited source is rejected.
+/// The period after CLUSTER MIGRATION CANCEL during which the source node of the cancelled import is rejected if it
+/// connects.
 const WITHDRAWN_MS: u64 = 5000;
 
 impl Migrations {
@@ -54,7 +55,8 @@ impl Migrations {
         count
     }
 
-    /// Executes a migration subcommand of CLUSTER or DEBUG. The tasks must have been driven just before.
+    /// Executes a migration subcommand of CLUSTER or DEBUG. Call `drive_migrations` first, so that the jobs are up to
+    /// date.
     pub(super) fn command(
         &mut self,
         io: &mut ShardIo,
@@ -143,8 +145,8 @@ impl Migrations {
         self.add(job, link, Side::Export(Box::new(Export { feed, repairs_since_ms: None })));
     }
 
-    /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH. The tasks must have been driven just
-    /// before.
+    /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH. Call `drive_migrations` first, so that
+    /// the jobs are up to date.
     pub(crate) fn accept_import(&mut self, io: &mut ShardIo, env: &Env, handover: Handover) {
         let socket = io.attach(handover.connection);
         let mut job = match self.job_to_establish(io, &env.config, &handover.request.args()) {
@@ -165,7 +167,7 @@ impl Migrations {
         self.hidden_is_outdated = true;
     }
 
-    /// Returns the job that invited this source, or a new job.
+    /// Returns the import job that asked this source node to connect. Creates a new job if there is none.
     fn job_to_establish(&mut self, io: &mut ShardIo, config: &Config, args: &Args<'_>) -> Result<Job, Error> {
         let now_ms = self.now_ms();
         let Migrations { tasks, links, topology, hidden, withdrawn, .. } = self;

@@ -24,10 +24,11 @@ impl Migrations {
         }
     }
 
-    /// Forgets the primary's unfinished removals, because the notes that end them may never arrive.
+    /// Forgets the key removals that the primary has begun but not finished, because the log entries that end them may
+    /// never arrive.
     ///
-    /// A restarted primary, for example, does not log the end of a removal from its previous run. A removal that is
-    /// still running is announced again.
+    /// A restarted primary, for example, does not log the end of a removal from its previous run. The primary announces
+    /// a removal again if it is still running.
     pub(crate) fn forget_inherited_removals(&mut self, replica: &mut ReplicaSide) {
         self.read_slot_notes(replica);
         self.inherited.take_removals();
@@ -59,8 +60,8 @@ impl Migrations {
         order_all(io, || Order::DropSlots(slots.clone()));
     }
 
-    /// Removes the keys of inherited imports, which can never complete. Call it only on a primary that has loaded its
-    /// files and is not changing its role.
+    /// Removes the keys of the slot imports that a former primary left unfinished. Call this only on a primary that has
+    /// loaded its files and is not changing its role.
     pub(super) fn purge_inherited(&mut self, io: &mut ShardIo, cluster: &mut ClusterSide) {
         let Migrations { inherited, purging, topology, .. } = &*self;
         if inherited.is_empty() || purging.is_some() || topology.primary.is_some() {

@@ -19,7 +19,7 @@ pub(super) struct Link {
     /// Whether the peer has disconnected. Data received earlier is still processed.
     pub is_lost: bool,
     is_outgoing: bool,
-    /// On an outgoing link: an incomplete reply. `owed_replies` counts the replies still expected.
+    /// The bytes of a partly received reply. Only outgoing links use this buffer.
     received: Vec<u8>,
     owed_replies: usize,
 }

@@ -39,12 +39,12 @@ use task::{Side, Task};
 
 /// Token of the resolver's descriptor.
 const RESOLVED: u32 = 24;
-/// The pseudo task ID for removing the keys of inherited imports.
+/// The reserved task ID for removing the keys of imports that a former primary left unfinished.
 const INHERITED: u64 = 0;
-/// The pseudo task ID for a planned failover's wait for all removals.
+/// The reserved task ID that a planned failover uses to wait until all key removals have finished.
 const DRAIN: u64 = u64::MAX;
 
-/// The state of a planned failover's wait for the shards' key removals.
+/// Whether the shards have finished the key removals that a planned failover waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Removals {
     Unknown,
@@ -57,12 +57,12 @@ enum Removals {
 enum Switch {
     Off,
     Turning,
-    /// On since this journal batch.
+    /// The setting has been on since the journal batch with this number.
     On(u64),
 }
 
 pub(crate) struct Migrations {
-    /// Outside cluster mode, slot notes in the primary's stream are ignored.
+    /// Whether the node runs in cluster mode. If not, the slot migration entries in the primary's stream are ignored.
     is_in_cluster: bool,
     /// The running migrations, oldest first. No two share a slot, which bounds their number.
     tasks: Vec<Task>,
@@ -72,8 +72,8 @@ pub(crate) struct Migrations {
     links: Links,
     /// Connections to close once their error reply has been sent.
     refused: Vec<SocketId>,
-    /// The slots of each import that was cancelled before its source connected, and the time until which the source is
-    /// rejected.
+    /// The imports that were cancelled before their source node connected. Each entry has the slots and the time until
+    /// which the source is rejected.
     withdrawn: Vec<(SlotSet, u64)>,
     topology: Arc<Topology>,
     journal: Switch,
@@ -82,12 +82,12 @@ pub(crate) struct Migrations {
     /// The slots of inherited imports whose keys are being removed.
     purging: Option<SlotSet>,
     removals: Removals,
-    /// The slots that the shards hide. `hidden_is_outdated` requests a recomputation.
+    /// The slots whose keys the shards hide from clients, because their import is incomplete.
     hidden: SlotSet,
     hidden_is_outdated: bool,
-    /// One task ID for each piece of awaited work that has completed.
+    /// The IDs of the tasks whose asynchronous operations have completed, with one entry per operation.
     done: Vec<u64>,
-    /// This and `prevents_failover` are set by DEBUG SLOTMIGRATION.
+    /// Whether DEBUG SLOTMIGRATION prevents exports from pausing writes.
     prevents_pause: bool,
     prevents_failover: bool,
     /// The start time, in Unix milliseconds and on the monotonic clock.
@@ -136,12 +136,13 @@ impl Migrations {
         self.tasks.iter().any(Task::awaits_copies)
     }
 
-    /// Returns the bytes waiting to be sent. Evicting keys to make room for them would only add more.
+    /// Returns the number of bytes that migrations have buffered for sending. These bytes must not cause eviction,
+    /// because evicting keys would add to the buffers.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.tasks.iter().map(Task::buffered_bytes).sum()
     }
 
-    /// Returns the received bytes that wait for the shards.
+    /// Returns the number of bytes that imports have received but not yet passed to the shards.
     pub(crate) fn received_bytes(&self) -> usize {
         let received =
             |task: &Task| if let Side::Import(import) = &task.side { import.stream.pending_bytes() } else { 0 };
@@ -156,7 +157,7 @@ impl Migrations {
         }
     }
 
-    /// Records that one piece of a task's awaited work has completed.
+    /// Records that one of the asynchronous operations that `task` waits for has completed.
     pub(crate) fn on_done(&mut self, io: &mut ShardIo, task: u64) {
         self.done.push(task);
         io.tick_again();
@@ -194,8 +195,8 @@ impl Migrations {
         true
     }
 
-    /// Takes back the `tasks` that have been driven, retires those that have ended, and adjusts the hidden slots, the
-    /// write pause and the journal to the rest.
+    /// Stores `tasks` again after they have been advanced, and moves the finished ones to the log of ended jobs. Then
+    /// updates the hidden slots, the write pause and the journal for the tasks that remain.
     fn settle(&mut self, io: &mut ShardIo, barriers: &mut Barriers, mut tasks: Vec<Task>) {
         for task in tasks.extract_if(.., |task| task.job.has_ended()) {
             self.ended.push_front(task.job);
@@ -245,7 +246,8 @@ impl Migrations {
         }
     }
 
-    /// Passes a changed topology to the jobs. Returns whether they have the state machine's current topology.
+    /// Passes the topology to the jobs if it has changed. Returns whether the jobs have the current topology of the
+    /// cluster state machine.
     fn follow_topology(&mut self, cluster: &mut ClusterSide) -> bool {
         cluster.note_changes();
         let Some(topology) = cluster.settled_topology() else { return false };
@@ -291,7 +293,8 @@ impl Migrations {
         }
     }
 
-    /// Starts removing the keys of those `slots` that this node does not own. Returns those slots.
+    /// Starts removing the keys in `slots`, except in slots that this node owns. Returns the slots that are being
+    /// emptied.
     fn purge(&self, io: &mut ShardIo, task: u64, slots: impl Iterator<Item = u16>) -> SlotSet {
         let topology = &self.topology;
         let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(Topology::MYSELF)).collect();

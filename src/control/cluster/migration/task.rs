@@ -16,7 +16,7 @@ use crate::shard::control::{Durability, WaitFor};
 use crate::shard::migration::MigrationOrder;
 use crate::slots::SlotMap;
 
-/// The number of received bytes waiting for the shards at which reading from the link stops.
+/// An import stops reading from its link when this many received bytes are waiting for the shards.
 const RECEIVED_BYTES: usize = 256 << 10;
 
 pub(super) struct Task {
@@ -24,7 +24,7 @@ pub(super) struct Task {
     pub job: Job,
     pub link: Link,
     pub side: Side,
-    /// The phase that has work in flight, and the number of outstanding pieces.
+    /// The job phase that started asynchronous operations, and the number of operations that have not completed.
     awaited: Option<(Phase, usize)>,
     /// The IDs of the pending waits for replica acknowledgements and for the append-only file.
     waits: Vec<u64>,
@@ -39,7 +39,7 @@ pub(super) enum Side {
 
 pub(super) struct Export {
     pub feed: Feed,
-    /// The time at which the export's feed began to require a write pause.
+    /// The time since which this export has needed client writes to be paused.
     pub repairs_since_ms: Option<u64>,
 }
 
@@ -67,7 +67,8 @@ impl Task {
         self.link.unsent.len() + if let Side::Export(export) = &self.side { export.feed.held_bytes() } else { 0 }
     }
 
-    /// Counts the pieces of awaited work that are `done`. Returns the waits that the caller must cancel.
+    /// Removes this task's completed operations from `done` and counts them. Returns the IDs of the replication waits
+    /// that the caller must cancel.
     fn collect_done(&mut self, done: &mut Vec<u64>, primary: &PrimarySide) -> Vec<u64> {
         let Some((phase, pieces)) = &mut self.awaited else { return Vec::new() };
         *pieces -= done.extract_if(.., |done| *done == self.id).count();
@@ -75,7 +76,7 @@ impl Task {
         if *phase == self.job.phase() {
             return Vec::new();
         }
-        // The job has left the phase, so it has failed, possibly because these waits never complete. Stop counting
+        // The job left the phase early, which means that it has failed. Its waits may never complete, so stop counting
         // them.
         *pieces -= self.waits.len();
         std::mem::take(&mut self.waits)

@@ -93,7 +93,8 @@ impl Restore {
 }
 
 impl Files {
-    /// Handles the bytes after the last whole command, which ends at `whole`. Only zeros follow `end`.
+    /// Handles a file that ends with an incomplete command. `whole` is the offset where the last complete command ends.
+    /// From offset `end` on, the file contains only zeros.
     pub(super) fn on_incomplete_end(&mut self, config: &Config, whole: u64, end: u64) {
         let Some(restore) = &mut self.restore else { return };
         restore.refuse_malformed(whole, end);
@@ -116,8 +117,8 @@ impl Files {
         restore.torn_at = Some(whole);
     }
 
-    /// Ends the process because the next command cannot be read or is not known. `pending_bytes` have been read from
-    /// the start of that command on.
+    /// Ends the process because the next command cannot be parsed or is unknown. `pending_bytes` is the number of bytes
+    /// read since the start of that command.
     #[cold]
     pub(crate) fn cannot_restore(&self, pending_bytes: u64, error: &FollowError) {
         let Some(restore) = &self.restore else { return };

@@ -65,7 +65,7 @@ pub(super) struct Restore {
     reported: Instant,
     files: Option<AppendOnly<Disk>>,
     parts: VecDeque<Part>,
-    /// The part being read, and the number of bytes read from it.
+    /// The file that is being loaded.
     part: Part,
     read: u64,
     file: Option<File>,
@@ -78,9 +78,9 @@ pub(super) struct Restore {
     has_position: bool,
     /// The offset at which to truncate the last part's torn tail.
     torn_at: Option<u64>,
-    /// The number of failed commands that the configuration allowed to skip.
+    /// The number of commands that failed during replay and were skipped, as the configuration allows.
     skipped_commands: u64,
-    /// Set for DEBUG RELOAD, where the node already has data and a role.
+    /// The pending reply to DEBUG RELOAD. `None` during start-up.
     reloads: Option<Answer<Saved>>,
     _locks: Vec<Lock>,
 }
@@ -306,7 +306,8 @@ impl ControlExecutor {
         self.read_from(io, placed);
     }
 
-    /// Starts applying commands. `placed` is their position in the stream, if known.
+    /// Starts replaying the commands of the current file. `placed` is the replication position of the first command, if
+    /// known.
     fn read_from(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
         let Some(restore) = &mut self.files.restore else { return };
         let Some(file) = &restore.file else { return };
@@ -484,10 +485,10 @@ impl ControlExecutor {
     }
 }
 
-/// Reopens `files` for appending, starting with the position annotation `head`.
+/// Reopens `files` for appending, and writes the position annotation `head` first.
 ///
-/// If the last part is empty or its stream position is known, the annotation in it is enough. Otherwise a new increment
-/// begins.
+/// The annotation is appended to the last file if that file is empty or its stream position is known. Otherwise it
+/// starts a new incremental file.
 fn reopen(files: &mut AppendOnly<Disk>, head: &[u8], is_placed: bool) {
     let resumed = files.resume().map_err(|error| error.to_string()).and_then(|()| {
         let is_empty = files.parts().last().is_some_and(|part| part.len == 0);
@@ -516,10 +517,11 @@ fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
     );
 }
 
-/// Returns a fresh history for commands that have no position annotation but follow data that has one.
+/// Returns a position with a new random replication ID. It is used for commands that have no position annotation, when
+/// the data before them had one.
 ///
-/// Another server wrote them, and its files do not match its replication stream byte for byte. Counting them would give
-/// a wrong offset, from which a primary would repeat or skip writes.
+/// Another server wrote such commands, and its files do not match its replication stream byte for byte. Counting their
+/// bytes would give a wrong offset, and a primary would then repeat or skip writes.
 fn unknown_history() -> SnapshotPosition {
     SnapshotPosition { id: random_hex(), offset: 0, db: 0 }
 }

@@ -19,7 +19,7 @@ pub(crate) type LinkId = u64;
 #[derive(Clone, Default)]
 pub(crate) struct ReplicaHandshake {
     pub capabilities: ReplicaCapabilities,
-    /// Its PSYNC or SYNC.
+    /// The PSYNC or SYNC command that the connection sent.
     pub request: OwnedArgs,
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
@@ -55,15 +55,15 @@ pub(crate) enum Event<'a> {
     Log(Box<LogBatch>),
     /// As a replica: bytes of the upstream primary's stream.
     Stream(&'a [u8]),
-    /// The snapshot has begun, with all locks held. This also implies that the log is on.
+    /// The shards have started the snapshot while holding all locks. From this point they also log writes.
     Cut {
         snapshot: u64,
         at: CutAt,
         header: SnapshotHeader,
     },
     Chunk(Box<Chunk>),
-    /// The snapshot has ended early: the shards have completed [`Action::AbortSnapshot`], or cannot start or continue
-    /// it because of `error`.
+    /// The snapshot has ended early. Either the shards have completed [`Action::AbortSnapshot`], or the snapshot has
+    /// failed with `error`.
     SnapshotOver {
         snapshot: u64,
         error: Option<String>,
@@ -81,7 +81,8 @@ pub(crate) enum Event<'a> {
     },
     /// [`Action::TurnLogOff`] is complete.
     LogIsOff,
-    /// Starts a wait for `replicas` replicas, or for all if `None`, until `deadline_ms` if set.
+    /// Starts waiting for acknowledgements from `replicas` replicas. `None` means all replicas. The wait times out at
+    /// `deadline_ms`, if that is set.
     Wait {
         who: u64,
         replicas: Option<usize>,
@@ -104,7 +105,7 @@ pub(crate) enum Event<'a> {
     Upstream {
         up: bool,
     },
-    /// As a replica: the data belongs to another history (a full resync is about to begin).
+    /// This node is a replica and starts a new replication history, because a full resync is about to begin.
     NewHistory {
         id: String,
         offset: u64,
@@ -191,7 +192,7 @@ pub(crate) enum Action {
     },
     /// Turn off the log, which is no longer needed. [`Event::LogIsOff`] answers.
     TurnLogOff,
-    /// Report that `bytes` bytes of batches have been merged.
+    /// Report that batches with a total size of `bytes` have been merged into the replication stream.
     Merged {
         bytes: usize,
     },
@@ -217,11 +218,11 @@ pub(crate) enum Action {
     RevertToPrimary,
     /// Become a primary, because the upstream primary sent PSYNC FAILOVER. [`Event::Promoted`] answers.
     PromoteSelf,
-    /// The cut of the snapshot for a file is at this stream offset.
+    /// Report the replication offset of the snapshot that is being saved to a file.
     SavedAt {
         offset: u64,
     },
-    /// A snapshot for a file that was waiting for a full sync may start.
+    /// Report that a full sync has ended, so that a postponed save may start.
     MaySave,
 }
 

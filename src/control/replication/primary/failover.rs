@@ -18,7 +18,8 @@ use crate::commands::replication::FailoverRequest;
 use crate::observe;
 use crate::types::numbers::parse_i64;
 
-/// The minimum time that the target gets to take over, however little is left of TIMEOUT.
+/// The minimum time that the failover target gets to become primary, even if the TIMEOUT of the FAILOVER command
+/// expires earlier.
 const MIN_TAKEOVER_MS: u64 = 5000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,7 +37,7 @@ pub(super) enum Failover {
         to: (String, i64),
         /// If the target has not answered by this time, this node becomes the primary again.
         deadline_ms: u64,
-        /// The target has acknowledged every write; otherwise the failover is forced.
+        /// Whether the target has acknowledged every write. False in a forced failover.
         is_synced: bool,
     },
 }

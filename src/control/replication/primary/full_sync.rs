@@ -57,7 +57,7 @@ impl Primary {
         self.actions.push(Action::StartSnapshot { id, format });
     }
 
-    /// Handles the cut: the shards have started the snapshot.
+    /// Called when all shards have started snapshot `id`.
     pub(super) fn cut(&mut self, id: u64, at: CutAt, header: SnapshotHeader, now_ms: u64) {
         if self.snapshot.as_ref().is_none_or(|snapshot| snapshot.id != id) {
             warn!("Ignoring the cut of a snapshot that was not requested.");
@@ -125,7 +125,8 @@ impl Primary {
             info!("Background RDB transfer terminated with success");
         }
         for link in self.links.values_mut() {
-            // A replica that had been sent every earlier chunk was waiting for this node, so its timeout restarts.
+            // A replica that has received all earlier chunks was idle only because this node had nothing to send.
+            // Restart its timeout.
             if link.snapshot_bytes_sent() == Some(had) {
                 link.progress_ms = now_ms;
             }
@@ -315,7 +316,8 @@ impl Primary {
         self.close(id, Reason::SnapshotFailed, now_ms);
     }
 
-    /// Handles a replica that has been sent its whole file. It knew the length, so the stream can follow at once.
+    /// Called when the whole snapshot file has been sent to a replica. The replica knows the file's length, so the
+    /// stream can follow immediately.
     pub(super) fn file_sent(&mut self, id: LinkId, now_ms: u64) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let Phase::File { spool, .. } = link.phase else { return };

@@ -34,7 +34,7 @@ use crate::transaction::waiters::Waiter;
 /// The token of the descriptor that signals completions from the spool thread.
 pub(crate) const SPOOLS: u32 = 16;
 
-/// The receiver of a wait's result: the number of acknowledging replicas, or `None` if the node became a replica.
+/// The party that waits for replica acknowledgements and receives the result.
 pub(crate) enum Waiting {
     /// A slot import, identified by its task.
     Migration(u64),
@@ -55,13 +55,14 @@ pub(crate) struct PrimarySide {
     /// Pending waits, by the number that the state machine uses for them.
     waiting: HashMap<u64, Waiting>,
     next_wait: u64,
-    /// The snapshot whose cut is pending, and its outcome if it was abandoned before the cut arrived.
+    /// The ID of the snapshot that has been requested but that the shards have not started yet.
     pending_cut: Option<u64>,
     outcome_after_cut: Option<Option<String>>,
 
     /// A failover has made this node a replica of its target.
     fails_over: bool,
-    /// Snapshot credit per shard that has not been sent yet, and the ID of the snapshot that it is for.
+    /// The number of additional snapshot bytes that each shard may produce. The shards have not been notified of these
+    /// amounts yet.
     granted: Vec<usize>,
     granted_snapshot: u64,
     /// Created when the first replica needs a file.
@@ -174,7 +175,8 @@ impl PrimarySide {
         self.waiting.contains_key(&who)
     }
 
-    /// CLIENT KILL: closes the links of these clients and returns their number. Run the machine's actions afterwards.
+    /// Closes the replica links with these client IDs, for CLIENT KILL, and returns how many were closed. The caller
+    /// must then run the state machine's actions.
     pub(crate) fn kill(&mut self, clients: &[u64]) -> usize {
         let now_ms = self.now_ms();
         clients.iter().filter(|id| self.machine.kill(**id, now_ms)).count()
@@ -228,8 +230,8 @@ impl PrimarySide {
         status.replicas_bytes = machine.replicas_bytes();
     }
 
-    /// Aborts a snapshot on all shards. One that has not started never starts, but its cut is still reported.
-    /// Returns the event that ends the snapshot, unless it has to wait for that cut.
+    /// Aborts a snapshot on all shards, and returns the event that reports its end. Returns `None` if the barrier that
+    /// starts the snapshot is still pending. The event is then delivered after that barrier.
     pub(crate) fn abort_snapshot(
         &mut self,
         io: &mut ShardIo,
@@ -266,7 +268,8 @@ impl PrimarySide {
         }
     }
 
-    /// Carries out a spool action. Returns the failure of a write for which no spool can be created.
+    /// Carries out an action on a spool file (a temporary snapshot file). Returns an event with the error if the action
+    /// is a write and the spools cannot be set up.
     fn spool(&mut self, io: &mut ShardIo, action: Action) -> Option<Event<'static>> {
         let spools = match &mut self.spools {
             Some(spools) => spools,
@@ -319,7 +322,7 @@ fn settings(config: &Config) -> Settings {
     }
 }
 
-/// Starts a role change. With `reports`, clients paused by a failover resume when it completes.
+/// Starts a role change. If `reports` is true, the clients that a failover has paused resume when the change completes.
 fn begin_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: bool) {
     io.post(0, Message::order(Order::ChangeRole { target, reports }));
 }

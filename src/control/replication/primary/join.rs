@@ -17,7 +17,8 @@ use crate::types::numbers::parse_i64;
 enum Request {
     /// A snapshot.
     Sync,
-    /// The stream from byte `offset` of history `id`, or failing that a snapshot.
+    /// A partial resync from byte `offset` of replication ID `id`. If that is impossible, the replica gets a full
+    /// resync.
     Psync { id: Vec<u8>, offset: i64 },
 }
 
@@ -85,8 +86,8 @@ impl Primary {
             }
         }
         self.counters.sync_full += 1;
-        // A replica that asked for a filtered snapshot and also wants the stream must wait for a snapshot's cut if
-        // there is no backlog yet.
+        // A filtered snapshot has no keys and can usually be sent immediately. But if the replica also wants the stream
+        // and there is no backlog yet, it must wait for a real snapshot to start the stream.
         if link.handshake.capabilities.filtered
             && (link.handshake.capabilities.rdb_only || self.stream.backlog().is_some())
         {

@@ -30,7 +30,7 @@ const MAX_INPUT_BYTES: usize = 512 << 10;
 pub(super) enum Phase {
     /// Waiting for the next snapshot.
     Waiting { since_ms: u64 },
-    /// Its snapshot has been requested, or is being written to a file first.
+    /// The replica's snapshot has been requested from the shards, or is still being written to a temporary file.
     AwaitingSnapshot,
     /// Receiving a snapshot as it is produced; `taken` bytes have been queued for sending.
     Snapshot { taken: u64 },
@@ -82,8 +82,8 @@ pub(super) struct Link {
     pub phase: Phase,
     /// The replica used SYNC, so it may never send acknowledgements.
     pub uses_sync: bool,
-    /// The offset up to which the stream has been queued for sending. The backlog keeps everything after it. `None`
-    /// before the cut.
+    /// The offset up to which the stream has been queued for sending. The backlog keeps all later bytes. `None` until
+    /// the replica's starting offset is known.
     pub position: Option<u64>,
     pub ack: u64,
     pub fsynced: u64,

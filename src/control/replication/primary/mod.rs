@@ -74,14 +74,14 @@ pub(crate) struct Primary {
     settings: Settings,
     role: Role,
     stream: Stream,
-    /// The read positions that keep stream bytes in memory: one for the slowest replica, one for the append-only file.
+    /// The read position of the slowest replica, which keeps later stream bytes in memory.
     replicas_follower: Option<Follower>,
     file_follower: Option<Follower>,
     links: BTreeMap<LinkId, Link>,
     snapshot: Option<Snapshot>,
     /// The snapshot's sink, if it goes through a spool file.
     spool_sink: Option<Sink>,
-    /// The snapshot's header, kept while batches before the cut are missing.
+    /// The snapshot's header, kept until all batches that precede the snapshot have arrived.
     header: SnapshotHeader,
     next_snapshot: u64,
     waits: Waits,
@@ -98,7 +98,7 @@ pub(crate) struct Primary {
     is_log_turning_off: bool,
     /// The state of the snapshot for a file, if any.
     saving: saving::Saving,
-    /// See [`Primary::saved_to`].
+    /// Whether a restart would load the append-only file. Set by [`Primary::saved_to`].
     is_file_recoverable: bool,
     /// The offset up to which the stream may be sent to replicas.
     sendable: u64,

@@ -47,8 +47,8 @@ impl Primary {
         self.saving.awaits_cut()
     }
 
-    /// Records the cut of the snapshot for a file. Returns the offset if known; otherwise [`Action::SavedAt`] reports
-    /// it.
+    /// Records the point at which the shards started the snapshot for a file. Returns its stream offset if that is
+    /// already known. Otherwise [`Action::SavedAt`] reports the offset later.
     pub(crate) fn cut_saving(&mut self, at: CutAt) -> Option<u64> {
         let offset = self.stream.cut(at);
         if offset.is_some() {
@@ -65,7 +65,8 @@ impl Primary {
         self.start_snapshot(now_ms);
     }
 
-    /// Starts the next snapshot for replicas, or allows one for a file, after a snapshot for replicas has ended.
+    /// Called after a snapshot for replicas has ended. Starts the next snapshot if replicas are waiting. Otherwise
+    /// reports that a save may start.
     pub(super) fn start_next_snapshot(&mut self, now_ms: u64) {
         self.start_snapshot(now_ms);
         if self.may_save() {
@@ -84,8 +85,8 @@ impl Primary {
         self.is_shutting_down = false;
     }
 
-    /// Records that the append-only file is synced up to `position`, or with `None` that there is no file.
-    /// `is_recoverable` means that a restart would load it.
+    /// Records that the append-only file is synced up to `position`. `None` means that there is no file.
+    /// `is_recoverable` is whether a restart would load the file.
     pub(crate) fn saved_to(&mut self, position: Option<u64>, is_recoverable: bool) {
         self.stream.update_follower(&mut self.file_follower, position);
         self.is_file_recoverable = is_recoverable;
@@ -97,8 +98,8 @@ impl Primary {
         self.file_follower.as_ref().filter(|_| self.is_file_recoverable).map(|follower| self.stream.position(follower))
     }
 
-    /// Sends replicas the stream only up to `position`. With more, they would be ahead of this node after it crashes,
-    /// and could not resync partially.
+    /// Limits the stream that is sent to replicas to offset `position`. Replicas that received more would be ahead of
+    /// this node after a crash, and could not resync partially.
     pub(crate) fn send_up_to(&mut self, position: u64) {
         self.sendable = position;
     }

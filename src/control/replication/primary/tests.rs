@@ -844,7 +844,8 @@ fn without_replicas_the_backlog_and_history_expire() {
     assert_eq!(world.log_off, 1);
     assert_ne!(world.id(), id);
     assert!(world.machine.backlog_status().is_none());
-    // No snapshot starts until the log is off, or the log would be turned off under its stream.
+    // No snapshot starts until the shards have turned the write log off. Otherwise the log would stop while the new
+    // replica needs it.
     world.join(2);
     assert_eq!(world.snapshots.len(), 1);
     world.deliver(Event::LogIsOff);
@@ -910,7 +911,7 @@ fn a_replica_passes_its_primarys_stream_on() {
     assert!(rdb.windows(aux.len()).any(|bytes| bytes == aux));
     world.ack(2, 1004);
     assert_eq!(world.take_text(2), "atim");
-    // No pings of our own: they would be no part of the primary's stream.
+    // A replica adds no pings, because it must forward its primary's stream unchanged.
     world.advance_time(11_000);
     assert_eq!(world.take_text(2), "");
     // Nothing is sent while the primary is down either: the replica would count a newline as a stream byte.

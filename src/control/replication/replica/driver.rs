@@ -16,7 +16,7 @@ use crate::runtime::Event as SocketEvent;
 use crate::shard::ShardIo;
 
 impl ControlExecutor {
-    /// Ends the link as far as possible, if a role change has asked for that.
+    /// Advances the closing of the link to the primary, if a role change has requested it.
     pub(in crate::control) fn try_finish_closing_link(&mut self, io: &mut ShardIo) {
         if !self.replica.may_close() {
             return;
@@ -109,7 +109,7 @@ impl ControlExecutor {
         self.replica.receive(io);
     }
 
-    /// Feeds the link the input that precedes the stream.
+    /// Passes the bytes of the handshake and the snapshot to the link's state machine.
     fn take_input(&mut self, io: &mut ShardIo, mut input: Vec<u8>) {
         let now_ms = self.replica.now_ms();
         let mut start = 0;
@@ -153,7 +153,7 @@ impl ControlExecutor {
         self.replica.note_in_sync();
     }
 
-    /// Pauses the stream. `then` runs once everything taken from it is applied.
+    /// Stops applying the primary's stream. `then` runs once the shards have applied all commands already sent to them.
     pub(crate) fn hold_stream(&mut self, io: &mut ShardIo, then: WhenDrained) {
         self.replica.holds += 1;
         self.replica.when_drained.push(then);
@@ -174,7 +174,7 @@ impl ControlExecutor {
         }
     }
 
-    /// Resumes applying the units that were left in the stream.
+    /// Resumes applying the buffered commands from the primary.
     pub(in crate::control) fn catch_up(&mut self, io: &mut ShardIo) {
         if self.replica.has_pending_units && self.replica.is_streaming() {
             self.apply_stream(io);
@@ -182,7 +182,7 @@ impl ControlExecutor {
         }
     }
 
-    /// Hands the available units to the shards.
+    /// Sends the complete commands in the primary's stream to the shards.
     pub(in crate::control) fn apply_stream(&mut self, io: &mut ShardIo) {
         if self.replica.is_held() || self.files.is_disk_lagging() {
             self.replica.has_pending_units = true;

@@ -13,7 +13,8 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
 impl ReplicaSide {
-    /// Finds out whether Sentinels or a cluster watch the node. Every shard knows the subscribers of all shards.
+    /// Checks whether Sentinels or a cluster monitor this node. It is enough to ask shard 0, because every shard knows
+    /// all pub/sub subscribers.
     pub(super) fn look_for_watchers(&mut self, io: &mut ShardIo) {
         if self.is_in_cluster {
             self.on_watchers_found(true);
@@ -43,7 +44,8 @@ impl ReplicaSide {
         }
     }
 
-    /// Shows the guard a snapshot that is to replace `own_keys` keys.
+    /// Starts the check that the incoming snapshot does not come from a primary that restarted empty. `own_keys` is the
+    /// number of local keys that the snapshot would replace.
     pub(super) fn guard_snapshot(&mut self, primary: &PrimarySide, snapshot: Option<&Position>, own_keys: u64) {
         let history = primary.machine.stream().history();
         let own = Position { id: history.id().to_owned(), offset: history.offset() };
@@ -52,7 +54,7 @@ impl ReplicaSide {
         self.guard.begin(snapshot.map(|snapshot| Offer { own: &own, own_keys, snapshot }), now_ms);
     }
 
-    /// Shows the guard the next bytes of the snapshot.
+    /// Passes the next snapshot bytes to the guard that detects a primary that restarted empty.
     pub(super) fn guard_bytes(&mut self, bytes: &[u8]) -> SyncStep {
         let now_ms = self.now_ms();
         let verdict = self.guard.feed(bytes, now_ms);

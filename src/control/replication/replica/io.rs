@@ -39,7 +39,7 @@ const REPORT_INTERVAL_MS: u64 = 1000;
 /// The token of the descriptor that signals resolved host names.
 const RESOLVED: u32 = 17;
 
-/// A continuation that runs once everything taken from the stream is applied.
+/// A callback that runs once the shards have applied all dispatched commands from the primary.
 pub(crate) type WhenDrained = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo)>;
 
 /// The connection to the primary.
@@ -73,14 +73,15 @@ pub(crate) struct ReplicaSide {
     pub(super) is_in_cluster: bool,
     /// A shard has yet to report whether Sentinels are connected.
     pub(super) looks_for_sentinels: bool,
-    /// The stream has units that the shards are too busy to take.
+    /// Whether commands from the primary are buffered because the shards cannot take them yet.
     pub(super) has_pending_units: bool,
     /// The number of `hold_stream` calls without a matching `release_stream`. The stream is paused while it is
     /// non-zero.
     pub(super) holds: usize,
-    /// Continuations that run once everything taken from the stream is applied.
+    /// Callbacks that run once the shards have applied all dispatched commands from the primary.
     pub(super) when_drained: Vec<WhenDrained>,
-    /// The role change that waits for the link to end. Its answer is whether the node has a backlog.
+    /// The pending reply to a role change that waits for the link to close. The reply says whether the node has a
+    /// backlog.
     when_closed: Option<Answer<Option<bool>>>,
     /// A buffer for file reads.
     pub(in crate::control) scratch: Vec<u8>,
@@ -137,7 +138,7 @@ impl ReplicaSide {
         self.sync.as_mut().filter(|sync| sync.id() == id)
     }
 
-    /// Whether the stream has units that the shards are too busy to take.
+    /// Whether commands from the primary are buffered because the shards cannot take them yet.
     pub(crate) fn has_pending_units(&self) -> bool {
         self.has_pending_units
     }
@@ -168,15 +169,16 @@ impl ReplicaSide {
         self.sync.as_ref().and_then(Sync::status).is_some_and(|status| !status.is_async)
     }
 
-    /// Returns the applied offset and the milliseconds since the primary last sent anything. `None` while the data is
-    /// not the current primary's.
+    /// Returns the applied offset and the milliseconds since the primary last sent anything. Returns `None` if the
+    /// local data does not come from the current primary.
     pub(crate) fn progress(&self) -> Option<(u64, u64)> {
         let link = self.link.as_ref().filter(|_| self.position_state.is_known())?;
         let heard_ms = if link.is_streaming() { link.last_io_ms() } else { link.down_since_ms? };
         Some((self.applier.applied(), self.now_ms().saturating_sub(heard_ms)))
     }
 
-    /// Whether the node has given up its data for a snapshot that has arrived whole, which may be the only copy.
+    /// Whether the node has dropped its old data for a snapshot that has been fully received. That snapshot may be the
+    /// only copy of the data, so it must be loaded.
     fn must_finish_load(&self) -> bool {
         !self.position_state.is_known() && self.sync.as_ref().is_some_and(Sync::is_whole_and_loading)
     }
@@ -193,7 +195,8 @@ impl ReplicaSide {
         self.link.as_ref().is_some_and(Link::is_streaming)
     }
 
-    /// Whether the primary's data is still to come, so that a new append-only file would be outdated or empty.
+    /// Whether the node is still waiting for its primary's data set. An append-only file started in this state would be
+    /// outdated or empty.
     pub(crate) fn awaits_data(&self) -> bool {
         self.is_synchronising() || self.has_dropped_data()
     }
@@ -235,7 +238,7 @@ impl ReplicaSide {
         self.when_closed = Some(answer);
     }
 
-    /// Whether a role change waits for the link to end, and no load prevents that.
+    /// Whether a role change has asked to close the link, and no snapshot must finish loading first.
     pub(super) fn may_close(&self) -> bool {
         self.when_closed.is_some() && !self.must_finish_load()
     }
@@ -317,7 +320,8 @@ impl ReplicaSide {
         Some(Event::Tick { applied })
     }
 
-    /// Notifies the shards if the link has gone up or down. Returns whether it is up in that case.
+    /// Notifies the shards if the link has gone up or down, and returns whether it is up. Returns `None` if the state
+    /// has not changed.
     pub(super) fn publish_link_state(&mut self, io: &mut ShardIo, shared: &Shared) -> Option<bool> {
         let up = self.is_streaming();
         if up == std::mem::replace(&mut self.link_was_up, up) {
@@ -377,7 +381,7 @@ impl ReplicaSide {
         self.update_resume_position(primary);
     }
 
-    /// Receives more, if there is room for it.
+    /// Starts the next read from the primary's socket, if more input can be processed.
     pub(super) fn receive(&mut self, io: &mut ShardIo) {
         let Some(Connection { socket, receiving: None, .. }) = self.connection else { return };
         let Some(link) = &self.link else { return };

@@ -14,8 +14,7 @@ pub(crate) enum DelayedRequester {
     SlotMove(Answer<()>),
 }
 
-/// The waiting requesters, each with the number of times that the executor had entered the kernel when the request
-/// arrived.
+/// The delayed requests. Each is stored with the executor's count of kernel polls at the time it arrived.
 #[derive(Default)]
 pub(crate) struct LateReads(Vec<(DelayedRequester, u64)>);
 
@@ -26,8 +25,8 @@ impl LateReads {
         io.tick_again();
     }
 
-    /// Releases the requesters for which the kernel has been polled since their request. Call it after posting the
-    /// tick's messages, so that the release follows the stream data.
+    /// Releases each delayed request if the sockets have been polled since it arrived. Call this after posting the
+    /// tick's messages, so that the shards get the stream data before the release.
     pub(crate) fn release(&mut self, io: &mut ShardIo) {
         if self.0.is_empty() {
             return;

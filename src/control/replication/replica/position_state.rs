@@ -15,7 +15,7 @@ pub(crate) enum PositionState {
     /// The data matches the end of the node's own stream.
     #[default]
     Known,
-    /// A command from the primary has failed here, so the data belongs to no history.
+    /// A command from the primary has failed on this node, so the data matches no replication position.
     Diverged,
     /// The data was dropped for a snapshot that has not been installed.
     Dropped,

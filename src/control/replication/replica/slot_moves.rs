@@ -6,7 +6,8 @@ use crate::shard::rebalance::slot_moves::Obstacle;
 use crate::slots::SlotMap;
 
 impl ReplicaSide {
-    /// Pauses the stream. Returns the work in flight that still prevents the move, if any.
+    /// Pauses the primary's stream so that slots can move between shards. Returns the reason why they cannot move yet,
+    /// if any.
     pub(crate) fn pause_for_slot_move(&mut self) -> Option<Obstacle> {
         self.applier.is_paused = true;
         if self.sync.as_ref().is_some_and(|sync| sync.is_on_shards()) {

@@ -22,10 +22,10 @@ use crate::shard::limits::MAX_STRING_BYTES;
 
 /// The buffer space for one receive.
 pub(crate) const RECEIVE_BYTES: usize = 128 * 1024;
-/// A larger buffer is shrunk when it is empty.
+/// The capacity to which the receive buffer is shrunk when it is empty.
 const KEEP_BYTES: usize = 1024 * 1024;
-/// The maximum size of a unit: what spans can address, less room for one more receive. As in Redis,
-/// `client-query-buffer-limit` does not apply to commands that the primary has accepted.
+/// The maximum size of one command or MULTI block. It keeps buffer positions within 32 bits, with room for one more
+/// receive. As in Redis, `client-query-buffer-limit` does not apply to commands from the primary.
 const MAX_UNIT_BYTES: usize = 1 << 31;
 
 /// Why the stream cannot be followed any further.
@@ -36,7 +36,7 @@ pub(crate) enum StreamError {
     TooLargeBlock(usize),
     /// SELECT of a database that this node does not have.
     NoSuchDatabase,
-    /// In a file: a line starts with this byte, and is neither a command nor an annotation.
+    /// A line in an append-only file starts with this byte, and is neither a command nor an annotation.
     NoCommand(u8),
 }
 
@@ -63,7 +63,7 @@ impl From<ProtocolError> for StreamError {
     }
 }
 
-/// The next unit of the stream.
+/// The next item of the primary's stream: one command or one whole MULTI block.
 #[derive(Clone, Copy)]
 pub(crate) enum Unit<'a> {
     /// A unit without effect on the data: PING, SELECT, an empty line, or a discarded block.
@@ -182,7 +182,8 @@ impl Queue {
     }
 }
 
-/// A separately allocated large value that belongs before buffer position `at`.
+/// A large value that is stored outside the receive buffer. In the stream, its bytes come just before buffer position
+/// `at`.
 struct Splice {
     at: usize,
     bytes: Bytes,
@@ -197,12 +198,13 @@ enum Lent {
 /// The parser state: the unconsumed input and the consumed offset.
 pub(crate) struct Stream {
     buf: Vec<u8>,
-    /// Ascending positions in `buf`: the ends of the drained bytes, the consumed bytes, and the parsed bytes.
+    /// The position in `buf` up to which bytes have been drained. `drained <= start <= parsed`, where `start` ends the
+    /// consumed bytes and `parsed` ends the parsed bytes.
     drained: usize,
     start: usize,
     parsed: usize,
     splices: Vec<Splice>,
-    /// The number of splices before `start`.
+    /// The number of entries in `splices` that belong to commands already consumed.
     consumed_splices: usize,
     /// The buffer positions of the large values of the command being parsed.
     large_at: Vec<usize>,
@@ -210,10 +212,10 @@ pub(crate) struct Stream {
     queue: Queue,
     found: Option<Found>,
     failed: Option<StreamError>,
-    /// The replication offsets up to which bytes are consumed and received.
+    /// The replication offset after the last consumed command.
     offset: u64,
     received: u64,
-    /// The selected database at the consumed offset, and at the parse position.
+    /// The database that is selected after the last consumed command.
     database: u16,
     parsed_database: u16,
     limits: Limits,
@@ -230,7 +232,8 @@ pub(crate) struct Stream {
     has_foreign_commands: bool,
     /// Bytes of annotations inside the unconsumed block.
     block_annotation_bytes: usize,
-    /// Slot migration commands, which are not units. The consumer of units drains these too.
+    /// The slot migration commands found in the stream. They are not returned as units, so the caller must drain this
+    /// list separately.
     pub migration_notes: Vec<OwnedArgs>,
 }
 
@@ -302,7 +305,7 @@ impl Stream {
         self.database
     }
 
-    /// Selects a database as a SELECT would. Only right after [`Stream::consume`].
+    /// Selects a database as a SELECT command would. Call it only directly after [`Stream::consume`].
     pub(crate) fn select(&mut self, database: u16) {
         (self.database, self.parsed_database) = (database, database);
     }
@@ -312,8 +315,8 @@ impl Stream {
         (self.received - self.offset) as usize
     }
 
-    /// Returns the unconsumed bytes including annotations: the distance in the file back to the end of the last
-    /// consumed unit.
+    /// Returns the number of bytes read from the file since the end of the last consumed command. Unlike
+    /// `pending_bytes`, it includes annotations.
     pub(crate) fn pending_file_bytes(&self) -> u64 {
         (self.pending_bytes() + self.block_annotation_bytes) as u64
     }
@@ -694,7 +697,8 @@ mod tests {
         (parts.into_iter().flat_map(|(bytes, _)| bytes).collect(), units)
     }
 
-    /// A lower limit than the primary's would break the link, and every snapshot, at the first such value.
+    /// If the replica had a lower value size limit than the primary, one large value would break the link and every
+    /// later full sync.
     #[test]
     fn the_value_size_limit_matches_the_primary() {
         for (bytes, taken) in [(MAX_STRING_BYTES, true), (MAX_STRING_BYTES + 1, false)] {

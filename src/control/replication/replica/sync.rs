@@ -39,10 +39,10 @@ pub(super) type SyncStep<T = ()> = Result<T, Event<'static>>;
 
 /// Where the snapshot's bytes go first.
 enum Destination {
-    /// Keys are still being counted, or commands are in flight.
+    /// Not decided yet, because the shards are still counting their keys or applying commands.
     Undecided,
     Shards,
-    /// The spool file, which has yet to get the bytes that arrived `early`.
+    /// A temporary file. `early` holds the bytes received so far, which must be written to it first.
     File {
         early: Vec<u8>,
     },
@@ -50,11 +50,11 @@ enum Destination {
 
 /// One full resynchronisation.
 pub(super) struct Sync {
-    /// Distinguishes the shards' messages about this sync from those about another.
+    /// The ID that identifies this sync in messages from the shards.
     id: u64,
     position: Option<Position>,
     stage: Stage,
-    /// How clients are served meanwhile.
+    /// How clients are served while the snapshot is loading.
     mode: Loading,
     spool: Option<Spool>,
     /// Bytes that arrived before they could be processed.
@@ -180,7 +180,8 @@ impl ReplicaSide {
         }
     }
 
-    /// Adds a shard's key count: `more` keys, of which about `due` have expired. Returns whether the sync awaited it.
+    /// Records a shard's key count: it has `more` keys, and about `due` of them have expired. Returns whether sync `id`
+    /// was waiting for this count.
     pub(crate) fn on_keys_counted(&mut self, id: u64, more: usize, due: usize) -> bool {
         if let Some(sync) = self.sync_of(id)
             && let Stage::Deciding { waiting, keys, expired } = &mut sync.stage
@@ -193,8 +194,8 @@ impl ReplicaSide {
         false
     }
 
-    /// Consults the guard and chooses between a file and a direct load, once all keys are counted and no command is in
-    /// flight.
+    /// Checks that the primary has not restarted empty, then chooses between a temporary file and a diskless load. Does
+    /// nothing until all keys are counted and no command is in flight.
     fn choose_destination(&mut self, config: &Config, primary: &PrimarySide) -> SyncStep<Destination> {
         let Some(sync) = &mut self.sync else { return Ok(Destination::Undecided) };
         let Stage::Deciding { waiting: 0, keys, expired } = sync.stage else { return Ok(Destination::Undecided) };
@@ -352,7 +353,8 @@ impl ReplicaSide {
         );
     }
 
-    /// Aborts the sync in progress, if any. The shards drop what they have loaded before any later cut.
+    /// Aborts the sync in progress, if any. The shards drop the partly loaded data before they start any later
+    /// snapshot.
     pub(super) fn sync_abort(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
         let Some(sync) = self.sync.take() else { return };
         self.guard.cancel();

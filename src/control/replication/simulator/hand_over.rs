@@ -9,7 +9,7 @@ pub(super) const HOST: &str = "127.0.0.1";
 const TIMEOUT_MS: u64 = 3000;
 
 impl Node {
-    /// FAILOVER TO the node with that index. As a client would, it ignores a refusal.
+    /// Runs FAILOVER with node `to` as the target. Errors are ignored.
     pub(super) fn hand_over(&mut self, to: usize, world: &mut World) {
         let to = Some((HOST.to_owned(), to as i64 + 1));
         let request = FailoverRequest { to, timeout_ms: Some(TIMEOUT_MS), force: false };
@@ -18,7 +18,7 @@ impl Node {
         }
     }
 
-    /// REPLICAOF is refused meanwhile.
+    /// Whether a FAILOVER is in progress. REPLICAOF is refused during a FAILOVER.
     pub(super) fn is_handing_over(&self) -> bool {
         self.machine.failover_status() != Failover::None
     }
@@ -48,7 +48,7 @@ impl Node {
         }
     }
 
-    /// Checks, at each promotion, that the node has the data that it must have.
+    /// Checks that a node promoted by FAILOVER has every write that the old primary acknowledged.
     pub(super) fn check_hand_over(&mut self, world: &mut World) {
         if let Some(owed) = self.expected_data.take() {
             assert_eq!(self.all(), owed, "node {} lacks acknowledged writes after a hand-over", self.id);

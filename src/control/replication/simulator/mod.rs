@@ -42,19 +42,19 @@ use crate::shard::simulator::{number_from, seeds};
 use oracle::Truth;
 
 const TICK_MS: u64 = 100;
-/// The number of steps that an interrupted operation continues before healing starts.
+/// The number of steps that run after an injected fault, before the simulation starts to repair the system.
 const STEPS_AFTER_FAULT: u64 = 100;
 
 /// Parameters that the seed chooses once per history.
 #[derive(Debug)]
 struct Parameters {
     nodes: usize,
-    /// The number of steps before healing starts.
+    /// The number of steps before faults stop and the nodes must converge.
     steps: u64,
-    /// The maximum value size, and the maximum number of bytes delivered at once.
+    /// The maximum size of a written value.
     value_bytes: usize,
     piece_bytes: usize,
-    /// The average number of steps between writes, between ticks, and between faults.
+    /// The average number of steps between two writes.
     write_every: usize,
     tick_every: usize,
     fault_every: usize,
@@ -86,7 +86,8 @@ enum Faults {
         step: u64,
         fault: Fault,
     },
-    /// Node 0 hands over to node 1 as soon as that is in sync. `after` steps later the fault strikes the victim.
+    /// Node 0 fails over to node 1 as soon as node 1 is in sync. The fault is injected on node `victim`, `after` steps
+    /// later.
     InHandOver {
         after: u64,
         fault: Fault,
@@ -302,7 +303,8 @@ impl Simulation {
         }
         let refuses = |node: &&Node| node.role == Role::Replica && node.guard.refusal(self.world.now_ms).is_some();
         if let Some(id) = self.nodes.iter().find(refuses).map(|node| node.id) {
-            // While healing, an operator orders the copy. Before that, Sentinels eventually fail over.
+            // In the recovery phase, an operator forces the replica to sync. Before that phase, Sentinels eventually
+            // fail over.
             if self.heals {
                 self.nodes[id].obey(&self.world);
             } else if self.world.rng.below(5) == 0 {
@@ -568,7 +570,7 @@ impl Simulation {
         }
     }
 
-    /// REPLICAOF.
+    /// Runs REPLICAOF on node `id`, so that it follows node `to`.
     fn point(&mut self, id: usize, to: usize) {
         let node = &mut self.nodes[id];
         if node.is_handing_over() {
@@ -648,7 +650,7 @@ impl Simulation {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Summary {
     steps: u64,
-    /// The numbers of partial and full syncs.
+    /// The number of partial resyncs.
     partial: u64,
     full: u64,
     /// Promotions at the end of a hand-over.

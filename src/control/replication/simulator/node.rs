@@ -156,7 +156,7 @@ pub(super) struct Node {
     pub dump: Option<Dump>,
     pub upstream: Option<Upstream>,
     pub applier: Applier,
-    /// The stream that follows the data. `history` is the data's replication ID, if it has one.
+    /// The parser for the primary's stream.
     pub stream: Stream,
     pub history: Option<String>,
     pub standing: PositionState,
@@ -308,7 +308,7 @@ impl Node {
         self.sequencer.next()
     }
 
-    /// Turns the logs on or off, as if all locks were held. Writes made while they are off are in no batch.
+    /// Turns the shards' write logs on or off at one moment. Writes made while the logs are off appear in no batch.
     fn turn_logs(&mut self, on: bool, truth: &mut Truth) -> u64 {
         let (number, was_on) = (self.close_logs(), self.logs[0].is_on());
         self.logs.iter_mut().for_each(|log| log.set_enabled(on));
@@ -348,12 +348,12 @@ impl Node {
         self.source = Some(Source { id, format, shards: self.data.iter().map(part).collect() });
     }
 
-    /// Whether a replica's snapshot waits for its cut. Nothing is taken from the stream meanwhile.
+    /// Whether this replica is waiting to start a snapshot. It applies no new commands meanwhile.
     pub(super) fn awaits_cut(&self) -> bool {
         self.wants_cut.is_some()
     }
 
-    /// Cuts a replica's snapshot if everything taken from the stream is applied.
+    /// Starts a replica's pending snapshot if all dispatched commands have been applied.
     pub(super) fn try_cut(&mut self, world: &mut World) {
         if self.applier.is_idle()
             && !self.standing.is_being_replaced()
@@ -559,7 +559,7 @@ impl Node {
         }
     }
 
-    /// REPLICAOF NO ONE.
+    /// Runs REPLICAOF NO ONE on this node.
     pub(super) fn promote(&mut self, world: &mut World) {
         self.next_target = None;
         self.role = Role::Promoting;
@@ -737,7 +737,7 @@ impl Node {
         held.extend_from_slice(&input[from..]);
     }
 
-    /// PSYNC FAILOVER from the node `asker`.
+    /// Handles a PSYNC FAILOVER request from node `asker`.
     fn join_to_take_over(&mut self, link: LinkId, handshake: ReplicaHandshake, asker: usize, world: &mut World) {
         let before = std::mem::replace(&mut self.expected_data, world.handed_over.get(&asker).cloned());
         self.drive_primary(Event::Joined { link, handshake: Box::new(handshake) }, world);

@@ -91,7 +91,7 @@ pub(crate) fn commands(bytes: &[u8]) -> Vec<(usize, OwnedArgs)> {
 #[derive(Default)]
 pub(crate) struct Writes {
     batches: BTreeMap<u64, Vec<Written>>,
-    /// For each number, the data after exactly the batches below it.
+    /// For each batch number `n`, the data set after applying all batches below `n`.
     states: BTreeMap<u64, Rc<State>>,
     /// The batch numbers that were preceded by unlogged writes.
     restarts: BTreeMap<u64, Rc<State>>,
@@ -128,7 +128,7 @@ impl Writes {
     }
 }
 
-/// The part of a history that was written under its own ID.
+/// The part of a replication stream that was written under one replication ID.
 struct Segment {
     /// The node that wrote it.
     author: usize,
@@ -202,11 +202,11 @@ impl Truth {
 /// Follows a primary's stream and records it in the oracle.
 pub(crate) struct Recorder {
     id: String,
-    /// The offsets up to which the stream has been read and parsed.
+    /// The offset up to which the stream has been read.
     read: u64,
     at: u64,
     unread: Vec<u8>,
-    /// The next batch's number, the offset at which it became next, and its commands not yet seen.
+    /// The number of the next batch that is expected in the stream.
     number: u64,
     number_since: u64,
     expected: VecDeque<Written>,

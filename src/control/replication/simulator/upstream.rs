@@ -56,7 +56,8 @@ pub(super) struct Loading {
     installs: bool,
     /// The old data must be dropped once no command is in flight.
     flushes: bool,
-    /// The node had keys when the snapshot began. They are dropped only once it has arrived whole.
+    /// Whether the node had keys when the snapshot began. If so, it drops them only after the whole snapshot has
+    /// arrived.
     replaces_keys: bool,
     /// The bytes that arrived while commands were still in flight; `None` once the guard has seen them.
     unguarded: Option<Vec<u8>>,
@@ -90,7 +91,7 @@ impl Loading {
 }
 
 impl Node {
-    /// REPLICAOF, as a replica.
+    /// Runs REPLICAOF on a node that is already a replica.
     pub(super) fn follow(&mut self, target: usize, world: &mut World) {
         if self.must_finish_load() {
             self.next_target = Some(target);
@@ -112,7 +113,7 @@ impl Node {
         self.upstream = Some(Upstream { target, link, wire: None, input: Vec::new(), loading: None, attempts });
     }
 
-    /// Records that a command has named the primary.
+    /// Records that a command has explicitly selected the primary, so that even an empty primary is copied.
     pub(super) fn obey(&mut self, world: &World) {
         self.is_ordered = true;
         if self.guard.order() {

@@ -37,7 +37,7 @@ use crate::slots::{self, SlotMap};
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
 /// The limit on stream bytes that shards have not answered yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
-/// The limit on bytes in one message to the virtual client.
+/// The size limit of one message to the virtual client, which runs the primary's cross-shard and keyless commands.
 const APPLY_BYTES: usize = 1024 * 1024;
 /// The number of stream errors logged individually per second. Further errors are only counted.
 const ERRORS_LOGGED: u64 = 20;
@@ -81,8 +81,8 @@ impl std::fmt::Display for FollowError {
 }
 
 impl FollowError {
-    /// Returns whether the error can result from writes by the replica's own clients. It cannot if the command or one
-    /// of its arguments was not understood.
+    /// Returns whether the error could have been caused by writes of the replica's own clients. An unknown command or
+    /// an invalid argument cannot be caused that way.
     pub(crate) fn may_depend_on_data(&self) -> bool {
         matches!(self, FollowError::Failed { error, .. } if replay::may_depend_on_data(error.as_bytes()))
     }
@@ -99,13 +99,13 @@ impl From<StreamError> for FollowError {
 /// A message to post to the shards.
 pub(crate) enum Ready {
     Batch(usize, Box<Batch>),
-    /// For the virtual client.
+    /// Serialised commands that span shards or have no key. The virtual client on shard 0 runs them.
     Apply(Vec<u8>),
 }
 
 /// A batch that is open or in flight.
 struct Outstanding {
-    /// The stream offset of its first unit.
+    /// The stream offset of the batch's first command.
     start: u64,
     /// The number of unanswered commands.
     left: u32,
@@ -115,17 +115,17 @@ struct Outstanding {
 /// Why [`Applier::take`] has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// All available units have been taken.
+    /// All complete commands in the stream have been dispatched.
     Empty,
-    /// Taking can resume when answers arrive.
+    /// Dispatching can resume once the shards have answered earlier commands.
     Busy,
 }
 
-/// The state of the virtual client.
+/// Whether the virtual client is busy. It runs the primary's cross-shard and keyless commands, one message at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Alone {
     No,
-    /// Running the units that begin at offset `start`.
+    /// The virtual client is running the commands that begin at stream offset `start`.
     Runs {
         start: u64,
     },
@@ -138,13 +138,13 @@ struct KeyOwner {
     slot: Option<u16>,
 }
 
-/// Where a unit goes.
+/// Where a command or MULTI block from the primary is executed.
 enum Destination<S> {
-    /// To one shard.
+    /// On the one shard that owns all its keys.
     Shard(S),
-    /// To the virtual client.
+    /// On the virtual client, because it spans shards or has no key.
     Alone,
-    /// An empty block.
+    /// Nowhere, because it is an empty MULTI block.
     Nowhere,
 }
 
@@ -153,17 +153,18 @@ pub(crate) struct Applier {
     /// The route of each command, by ID. `None` if the command is not allowed in a stream.
     routes: Vec<Option<Route>>,
     slots: SlotMap,
-    /// No units are taken, because slots are about to move between shards.
+    /// Whether dispatching is paused because slots are about to move between shards.
     pub is_paused: bool,
     /// Each shard's open batch, with its number.
     open: Vec<Option<(u32, Box<Batch>)>>,
-    /// Open and in-flight batches, in the order of their first units.
+    /// The batches that are being filled or await answers, ordered by the stream offset of their first commands.
     outstanding: VecDeque<Outstanding>,
     /// The number of the first outstanding batch.
     first_number: u32,
     in_flight_units: usize,
     in_flight_bytes: usize,
-    /// An in-flight limit was reached, and usage has not yet dropped to half.
+    /// Set when a limit on unanswered commands or bytes is reached. Cleared when both have dropped to half their
+    /// limits.
     full: bool,
     alone: Alone,
     // Batches are sent boxed.
@@ -173,13 +174,13 @@ pub(crate) struct Applier {
     pub ready: VecDeque<Ready>,
     /// Slot migration commands found in the stream. They are drained every tick.
     pub migration_notes: Vec<OwnedArgs>,
-    /// The offset up to which units have been taken from the stream.
+    /// The stream offset up to which commands have been dispatched to the shards.
     taken: u64,
     /// The offset of a pending GETACK, to acknowledge once it is applied.
     ack_at: Option<u64>,
     /// The first failure since the last [`Applier::take_failure`].
     failure: Option<FollowError>,
-    /// The total number of failed commands. The next two fields count failures since the last report.
+    /// The total number of commands from the primary that have failed.
     pub errors: u64,
     unlogged_errors: u64,
     logged_errors: u64,
@@ -245,12 +246,12 @@ impl Applier {
         }
     }
 
-    /// Whether everything that was taken is applied.
+    /// Whether the shards have applied all commands that were dispatched to them.
     pub(crate) fn is_idle(&self) -> bool {
         self.outstanding.is_empty() && self.alone == Alone::No
     }
 
-    /// Returns true, once, when the acknowledgement that the primary requested is due.
+    /// Returns true if the stream is applied up to the primary's pending GETACK, and clears that request.
     pub(crate) fn take_acknowledgement(&mut self) -> bool {
         let due = self.ack_at.is_some_and(|at| at <= self.applied());
         if due {
@@ -261,7 +262,8 @@ impl Applier {
 
     // Taking units
 
-    /// Takes as many units from the stream as possible, and flushes the open batches.
+    /// Dispatches as many commands from the stream as the limits allow, and queues the resulting batches for the
+    /// shards.
     pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
         if self.is_paused {
             return Ok(Stop::Busy);
@@ -304,7 +306,8 @@ impl Applier {
         Ok(Stop::Busy)
     }
 
-    /// Takes consecutive units that must run alone, once everything before them is applied.
+    /// Dispatches consecutive cross-shard or keyless commands to the virtual client. Does nothing until all earlier
+    /// commands have been applied.
     fn take_alone(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
         if !self.outstanding.is_empty() {
             return Ok(Stop::Busy);
@@ -313,7 +316,8 @@ impl Applier {
         let mut bytes = Vec::new();
         select(&mut bytes, stream.database());
         let mut selected = stream.database();
-        // An error stops this loop, and is found again once everything before it is applied.
+        // An error only ends this loop. A later call hits the same error and reports it, after the preceding commands
+        // have been applied.
         while bytes.len() < APPLY_BYTES
             && let Ok(Some(unit)) = stream.unit()
         {
@@ -389,7 +393,7 @@ impl Applier {
                 let slot = slots::slot_of(args.get(index.into()));
                 Some(KeyOwner { shard: self.slots.shard_of(slot), slot: Some(slot) })
             }
-            // The keys that it reads depend on the value's elements.
+            // The command uses key patterns, so the keys that it reads depend on the elements of the value.
             Route::Many if uses_pattern_keys(self.commands.get(id).name, args) => None,
             Route::Many | Route::Blocking => {
                 let (mut first, mut several) = (None, false);
@@ -488,7 +492,7 @@ impl Applier {
                 self.command_failed(&batch, i);
             }
         }
-        // All commands of a batch have its number.
+        // Every command in a batch carries the batch's number as its sequence number.
         if let Some(request) = batch.requests.first() {
             let place = request.origin.sequence.wrapping_sub(self.first_number) as usize;
             if let Some(outstanding) = self.outstanding.get_mut(place) {
@@ -516,7 +520,7 @@ impl Applier {
         self.spare.truncate(self.spare.len() / 2);
     }
 
-    /// Records that the virtual client has executed all its units.
+    /// Records that the virtual client has executed all the cross-shard and keyless commands that were sent to it.
     pub(crate) fn applied_alone(&mut self) {
         self.alone = Alone::No;
     }
@@ -537,8 +541,8 @@ impl Applier {
         if !message.starts_with(b"OOM ") {
             let error = message.escape_ascii().to_string();
             let failure = FollowError::Failed { command: command.to_owned(), error };
-            // Keep the first failure, unless it is of a kind that a writable replica tolerates: that must not hide a
-            // later, fatal one.
+            // Keep the first failure. The exception is a failure that a writable replica tolerates, which must not hide
+            // a later, fatal one.
             if self.failure.as_ref().is_none_or(|first| first.may_depend_on_data() && !failure.may_depend_on_data()) {
                 self.failure = Some(failure);
             }
@@ -581,8 +585,9 @@ fn routes(commands: &Commands) -> Vec<Option<Route>> {
     routes.map(of_streams).collect()
 }
 
-/// Whether a primary propagates `command`: it changes data or publishes a message. A blocking command is propagated as
-/// its effect. [`Stream`] handles SELECT, PING, MULTI, EXEC and REPLCONF itself.
+/// Whether a primary propagates `command`, which is the case if it changes data or publishes a message. Blocking
+/// commands are replaced by their non-blocking effects. [`Stream`] handles SELECT, PING, MULTI, EXEC and REPLCONF
+/// itself.
 fn is_replicated(command: &Command) -> bool {
     match command.handler {
         Handler::Data(_) => {

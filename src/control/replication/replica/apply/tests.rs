@@ -57,7 +57,7 @@ struct Node {
     inbox: Vec<VecDeque<Box<Batch>>>,
     replies: VecDeque<Box<Batch>>,
     alone: Option<Vec<u8>>,
-    /// The currently locked keys. `waiting` holds the commands that wait for them.
+    /// The keys that are currently locked.
     locked: BTreeSet<Vec<u8>>,
     waiting: VecDeque<Box<Batch>>,
 }

@@ -22,15 +22,16 @@ use super::link::{Position, RETRY_MS};
 use super::load::{LoadError, Loader};
 use crate::observe::replication::SyncRefusal;
 
-/// For this long after the replica was last in sync, a few keys on the primary count as writes since its restart.
-/// Later they may be all that matters, and the replica's data may be obsolete.
+/// The period after the last sync during which a primary with few keys is assumed to have restarted empty. After this
+/// period, the primary's keys may be the valid data and the replica's may be obsolete.
 pub(crate) const RECENT_MS: u64 = 300_000;
-/// A replica that has been in sync for this long without a Sentinel is no longer watched.
+/// How long a replica must be in sync without seeing a Sentinel before it no longer counts as monitored.
 pub(crate) const UNWATCHED_AFTER_MS: u64 = 60_000;
 /// How long a replica that starts from its files waits for Sentinels before it copies an empty primary. Sentinels
 /// reconnect every second.
 pub(crate) const SENTINEL_WAIT_MS: u64 = 5000;
-/// The pause between refused attempts doubles up to this, because each attempt costs the primary a snapshot.
+/// The longest pause after refusing a full sync. The pause doubles with each refusal, because every attempt costs the
+/// primary a snapshot.
 pub(crate) const MAX_PAUSE_MS: u64 = 60_000;
 
 /// A full synchronisation that is about to begin.
@@ -43,7 +44,7 @@ pub(crate) struct Offer<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Verdict {
-    /// No objection so far. Final only when [`Guard::finish`] returns it.
+    /// The snapshot is acceptable so far. The verdict is final only when [`Guard::finish`] returns it.
     Proceed,
     /// Drop the snapshot and the connection, and connect again after the pause.
     Decline { pause_ms: u64 },
@@ -51,7 +52,7 @@ pub(crate) enum Verdict {
 
 #[derive(Default)]
 pub(crate) struct Guard {
-    /// A command has named the primary, and the replica has not been in sync since.
+    /// Whether a command such as REPLICAOF has explicitly selected the primary since the replica was last in sync.
     is_ordered: bool,
     /// When Sentinels or a cluster last watched the node.
     watched_ms: Option<u64>,
@@ -63,11 +64,11 @@ pub(crate) struct Guard {
     refusal: Option<Refusal>,
 }
 
-/// A suspect snapshot whose keys are being counted.
+/// A snapshot that may come from a primary that restarted empty. Its keys are counted as it arrives.
 struct Inspection {
     id: String,
     own_keys: u64,
-    /// The count stops at this number, which settles the verdict.
+    /// The number of keys that proves that the primary has not lost its data. Counting stops there.
     enough_keys: u64,
     counter: Box<Loader>,
 }
@@ -90,8 +91,8 @@ impl Guard {
         self.awaits_sentinels_until_ms = now_ms + SENTINEL_WAIT_MS;
     }
 
-    /// Records that a command has named the primary, which is then copied whatever it holds. Returns whether that ends
-    /// a refusal.
+    /// Records that a command such as REPLICAOF has explicitly selected the primary, so the replica copies it even if
+    /// it is empty. Returns whether the replica was refusing to sync until this call.
     pub(crate) fn order(&mut self) -> bool {
         self.is_ordered = true;
         self.inspection = None;
@@ -105,7 +106,8 @@ impl Guard {
 
     /// Records that the replica is currently in sync with its primary.
     pub(crate) fn in_sync(&mut self, now_ms: u64) {
-        // Sentinels that vanish together with the primary may come back, so they are forgotten only here.
+        // Sentinels that disappear together with the primary may come back. They are therefore forgotten only while the
+        // replica is in sync.
         let watched_ms = self.watched_ms.filter(|watched_ms| now_ms <= watched_ms + UNWATCHED_AFTER_MS);
         *self = Guard { watched_ms, recent_until_ms: now_ms + RECENT_MS, ..Guard::default() };
     }
@@ -131,8 +133,9 @@ impl Guard {
         // Offsets never decrease along a history, even when its ID changes.
         let has_started_over = snapshot.offset < own.offset || snapshot.offset == 0;
         let is_recent = now_ms < self.recent_until_ms || self.refusal.is_some();
-        // The stream of a restarted primary can overtake a short stream. But if the replica has been away, it is more
-        // likely that the primary continued under a new ID and its clients deleted the keys.
+        // A restarted primary can reach a higher offset than the replica if the old offset was small. But if the
+        // replica has been disconnected for a while, it is more likely that the primary changed its ID and clients
+        // deleted the keys.
         let may_have_overtaken = is_recent && !self.is_restored || self.refusal.is_some();
         if !has_started_over && !may_have_overtaken {
             return None;

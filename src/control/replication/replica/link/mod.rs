@@ -24,10 +24,10 @@ use crate::resp::write_command;
 
 /// The delay before the next attempt after a failure.
 pub(crate) const RETRY_MS: u64 = 1000;
-/// The delay before requesting a snapshot after a refused stream. It is long because a full sync is expensive for the
-/// primary.
+/// The delay before requesting a full sync after the primary's stream could not be applied. It is long because a full
+/// sync is expensive for the primary.
 pub(crate) const REFUSED_PAUSE_MS: u64 = 60_000;
-/// The upper bound of the growing delay after a refused stream.
+/// The longest delay before requesting a full sync after the primary's stream could not be applied.
 pub(crate) const MAX_REFUSED_PAUSE_MS: u64 = 3_600_000;
 /// The interval between acknowledgements, and between keepalive newlines while loading.
 pub(crate) const ACK_INTERVAL_MS: u64 = 1000;
@@ -35,15 +35,15 @@ pub(crate) const ACK_INTERVAL_MS: u64 = 1000;
 const MAX_LINE_BYTES: usize = 16 * 1024;
 /// Length of a replication ID.
 const ID_BYTES: usize = 40;
-/// The highest initial offset accepted from a primary. Offsets are signed on the wire, and no stream is long enough to
-/// use up the remaining range.
+/// The highest initial offset accepted from a primary. The protocol uses signed 64-bit offsets, and no stream is long
+/// enough to overflow from here.
 const MAX_FIRST_OFFSET: u64 = 1 << 62;
 
 /// A position in a history of writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     pub id: String,
-    /// Bytes of the stream up to here.
+    /// The replication offset: the number of stream bytes before this position.
     pub offset: u64,
 }
 
@@ -68,8 +68,8 @@ pub(crate) enum Event<'a> {
     /// [`Action::Connect`] has succeeded.
     Connected,
     ConnectFailed(&'a str),
-    /// All received bytes not yet consumed. Not used while streaming or installing a snapshot: see
-    /// [`Link::record_activity`].
+    /// All received bytes that have not been consumed yet. While the link is streaming or installing a snapshot, the
+    /// driver calls [`Link::record_activity`] instead of sending this event.
     Input(&'a [u8]),
     /// The connection has ended, with the error unless it was closed cleanly.
     Ended(Option<&'a str>),
@@ -127,7 +127,7 @@ pub(crate) enum Action {
 enum Step {
     Ping,
     Auth,
-    /// A REPLCONF of this name, which may be refused.
+    /// The reply to the REPLCONF option with this name. An error reply is tolerated.
     Replconf(&'static str),
     Psync,
 }
@@ -157,15 +157,16 @@ pub(crate) struct Link {
     pub host: String,
     pub port: u16,
     pub settings: Settings,
-    /// The position for a partial resync: what this node has applied or has dispatched for applying. The owner updates
-    /// it while the link is down.
+    /// The position from which to request a partial resync. It includes all commands that were dispatched to the
+    /// shards. The driver updates it while the link is down.
     pub resume: Option<Position>,
     /// The position of the incoming snapshot.
     incoming: Option<Position>,
     /// PSYNC asks the primary to take over from this node.
     pub failover: bool,
-    /// The failover is not forced: the target has acknowledged every write, and must refuse if it has lost any since.
-    /// Redis and Valkey ignore the `SYNCED` argument that conveys this.
+    /// Whether the failover target has acknowledged every write, as opposed to a forced failover. If so, PSYNC carries
+    /// the argument `SYNCED`, and the target refuses to take over if it has lost writes since. Redis and Valkey ignore
+    /// that argument.
     pub is_synced: bool,
     /// When the link went down after it had been up.
     pub down_since_ms: Option<u64>,
@@ -179,7 +180,7 @@ pub(crate) struct Link {
     knows_positions: bool,
     /// Why the last stream could not be applied. Cleared when a snapshot is installed.
     pub refused: Option<String>,
-    /// The delay after the last refusal, and the time when the latest stream began.
+    /// The delay that was used the last time that the stream could not be applied.
     refused_pause_ms: u64,
     stream_since_ms: u64,
 }
@@ -231,8 +232,8 @@ impl Link {
         self.last_io_ms
     }
 
-    /// Returns an incoming snapshot's size and the bytes received. The size is -1 before the announcement, and 0 if the
-    /// announcement has none.
+    /// Returns the size of the incoming snapshot and the number of bytes received. The size is -1 until the primary
+    /// starts the transfer, and 0 if the primary did not send a length.
     pub(crate) fn sync_progress(&self) -> Option<(i64, u64)> {
         let (size, received) = match &self.state {
             State::Announcement => return Some((-1, 0)),

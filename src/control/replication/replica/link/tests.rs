@@ -12,7 +12,7 @@ struct Peer {
     now_ms: u64,
     /// Sent by the primary and not consumed.
     input: Vec<u8>,
-    /// The commands that the replica sent, as text. `done` holds all other actions.
+    /// The commands that the replica has sent, as text.
     sent: Vec<String>,
     done: Vec<Action>,
     payload: Vec<u8>,
@@ -352,7 +352,7 @@ fn a_failover_is_asked_for_once() {
     }
 }
 
-/// Refuses the stream and returns the delay until the link requests a snapshot, the only way past the bad command.
+/// Reports the stream as impossible to apply, and returns the delay until the link requests a full sync.
 fn refused(peer: &mut Peer) -> u64 {
     peer.handle(Event::Refused("it has sent the command 'JSON.DEL'"));
     assert_eq!(peer.take_done(), [Action::Close]);

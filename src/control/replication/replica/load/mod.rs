@@ -24,7 +24,7 @@ use crate::slots::SlotMap;
 
 /// The limit on record bytes that the shards have not loaded yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
-/// The size at which a shard's records are sent as one parcel.
+/// The number of buffered record bytes at which they are sent to their shard in one message.
 const PARCEL_BYTES: usize = 128 * 1024;
 
 /// The first byte of the frame format.
@@ -105,7 +105,7 @@ pub(crate) struct Loader {
     runs: Vec<Run>,
     /// Function libraries, which are sent together at the end.
     libraries: Vec<Vec<u8>>,
-    /// Parcels to post, each with its shard.
+    /// The groups of records that are ready to be sent, each with its destination shard.
     pub ready: VecDeque<(usize, Parcel)>,
     /// Bytes in `ready`, plus those that the shards have not confirmed.
     in_flight: usize,
@@ -121,12 +121,12 @@ pub(crate) struct Loader {
     replication_offset: Option<u64>,
     /// A buffer for frames that are decoded here.
     scratch: Vec<u8>,
-    /// Nothing is loaded, so nothing is logged.
+    /// Whether the loader only counts keys. In that mode it writes no log lines.
     only_counts: bool,
 }
 
 impl Loader {
-    /// With `verify` (`rdbchecksum`) an RDB stream's checksum has to be right.
+    /// Creates a loader. If `verify` (`rdbchecksum`) is set, the checksum of an RDB stream must be correct.
     pub(crate) fn new(slots: SlotMap, databases: u16, max_string_bytes: u64, verify: bool) -> Loader {
         Loader {
             form: SnapshotReader::Unknown,
@@ -150,7 +150,7 @@ impl Loader {
         }
     }
 
-    /// A loader for [`Loader::count`].
+    /// Creates a loader that only counts keys, for use with [`Loader::count`].
     pub(crate) fn for_counting() -> Loader {
         Loader { only_counts: true, ..Loader::new(SlotMap::even(1), u16::MAX, MAX_STRING_BYTES, false) }
     }
