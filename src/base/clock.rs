@@ -33,7 +33,7 @@ pub fn ticks() -> u64 {
     }
 }
 
-/// How long calibration samples the counter. The resulting error is below 0.1%.
+/// How long the tick counter is compared with the system clock to measure its rate. The resulting error is below 0.1%.
 const CALIBRATION: Duration = Duration::from_millis(2);
 
 fn nanoseconds_per_tick() -> f64 {
@@ -48,7 +48,8 @@ fn nanoseconds_per_tick() -> f64 {
     })
 }
 
-/// Converts tick differences to time. Create it once per executor, because the first call calibrates the counter.
+/// The duration of one tick in nanoseconds, for converting tick counts to time. Create one per executor in advance,
+/// because the first measurement calibrates the counter.
 #[derive(Clone, Copy)]
 pub struct TickRate(f64);
 

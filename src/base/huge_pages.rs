@@ -18,17 +18,19 @@ use std::{fs, thread};
 use super::memory;
 use super::sys::{self, PageAdvice, SmallPagesGuard};
 
-/// Up to this number of shards, all memory may be in huge pages.
+/// The largest shard count at which huge pages are left to the allocator and the kernel.
 const FEW_SHARDS: usize = 4;
-/// Managed address space per shard. It exceeds the size of an empty shard's blocks.
+/// The address space per shard whose page size this module manages. It is larger than the memory of an empty shard.
 const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
-/// Used bytes per shard above which new memory will most likely be filled with data.
+/// Once the node uses this many bytes per shard, newly touched memory is expected to fill up with data.
 const DATA_THRESHOLD_PER_SHARD: usize = 2 << 20;
-/// A region becomes a huge page at `DENSE_PERCENT` resident, and returns to small pages below `SPARSE_PERCENT`.
+/// A region becomes a huge page when at least `DENSE_PERCENT` of it is resident. It returns to small pages when less
+/// than `SPARSE_PERCENT` is resident.
 const DENSE_PERCENT: usize = 75;
 const SPARSE_PERCENT: usize = 50;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum regions collapsed into huge pages per review. Each collapse stalls the threads that touch that region.
+/// The maximum number of regions that one periodic review converts to huge pages. Each conversion stalls the threads
+/// that access that region.
 const COLLAPSES_PER_REVIEW: usize = 16;
 const SETTINGS: &str = "/sys/kernel/mm/transparent_hugepage";
 
@@ -99,7 +101,7 @@ fn review_loop() {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PageState {
     Small,
-    /// The region was untouched, and its first fault gets a huge page.
+    /// The region was untouched, and the kernel is advised to allocate a huge page at its first page fault.
     HugeAtFault,
     Huge,
 }
@@ -121,7 +123,7 @@ struct Regions {
     /// The start address and page state of each region.
     regions: Vec<(usize, PageState)>,
     shards: usize,
-    /// The resident bytes of the process at the last review that finished all its work.
+    /// The resident memory of the process, in bytes, at the last review that left no region for later.
     resident_at_last_review: Option<usize>,
 }
 

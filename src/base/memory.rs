@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use mimalloc::MiMalloc;
 
-/// Number of threads that can count without contention. Further threads share one extra slot. A node has one thread per
-/// executor and a few more.
+/// The number of threads that get their own allocation counter. Further threads share one extra counter. A node has one
+/// thread per executor and a few more.
 const SLOTS: usize = 256;
 
 /// Size classes up to this size are computed locally. Larger ones are queried from mimalloc.
@@ -35,7 +35,8 @@ struct Slot {
 }
 
 static REGISTRY: [Slot; SLOTS] = [const { Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(false) } }; SLOTS];
-/// The slot for threads without their own: threads beyond `SLOTS`, and exiting threads that have released theirs.
+/// The counter shared by threads that have no slot of their own: threads beyond the first `SLOTS`, and exiting threads
+/// that have released their slot.
 static SHARED: Slot = Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(true) };
 /// Slots at or above this index have never been claimed.
 static CLAIMED: AtomicUsize = AtomicUsize::new(0);
@@ -167,7 +168,7 @@ fn claim() -> &'static Slot {
         return &SHARED;
     };
     CLAIMED.fetch_max(index + 1, Ordering::Release);
-    // Set first: registering the destructor may itself allocate.
+    // Store the slot before registering the destructor, because the registration may itself allocate.
     THREAD_SLOT.set(Some(slot));
     if RELEASE.try_with(|_| ()).is_err() {
         // The thread's destructors have already run, so the slot would never be released.
@@ -211,11 +212,10 @@ pub fn thread_bytes() -> i64 {
     THREAD_SLOT.get().map_or(0, |slot| slot.bytes.load(Ordering::Relaxed))
 }
 
-/// Bytes in use that `maxmemory` ignores. They hold messages that notify clients of evicted keys, so evicting more keys
-/// to make room would only add to them.
+/// A number of allocated bytes that the `maxmemory` check ignores. These bytes hold messages that notify clients of
+/// evicted keys, so evicting more keys to make room would only create more messages.
 ///
-/// Declare this field right after the buffer whose memory it counts. It then moves with the buffer and is dropped right
-/// after it.
+/// Declare a field of this type right after the buffer that it describes, so that both move and are dropped together.
 #[derive(Debug, Default)]
 pub struct Uncounted(usize);
 
@@ -225,14 +225,15 @@ struct UncountedTotal(AtomicUsize);
 static UNCOUNTED: UncountedTotal = UncountedTotal(AtomicUsize::new(0));
 
 impl Uncounted {
-    /// Reserves an upper estimate for an upcoming allocation. Hold it until [`Uncounted::add_since`] has the real size,
-    /// because other shards may check memory usage in between.
+    /// Excludes an upper estimate of an upcoming allocation from `maxmemory`. Keep the result until
+    /// [`Uncounted::add_since`] has recorded the real size, because other shards may check memory usage in between.
     pub fn reserve(bytes: usize) -> Uncounted {
         UNCOUNTED.0.fetch_add(bytes, Ordering::Relaxed);
         Uncounted(bytes)
     }
 
-    /// Adds the growth of the calling thread's usage since [`thread_bytes`] returned `before`.
+    /// Adds the bytes that the calling thread has allocated since an earlier call to [`thread_bytes`], which returned
+    /// `before`.
     pub fn add_since(&mut self, before: i64) {
         let grown = usize::try_from(thread_bytes() - before).unwrap_or(0);
         if grown > 0 {
@@ -246,7 +247,7 @@ impl Uncounted {
         self.0 == 0
     }
 
-    /// Splits off up to `max_bytes` of the count.
+    /// Moves up to `max_bytes` of these uncounted bytes into a new `Uncounted`.
     pub fn take(&mut self, max_bytes: usize) -> Uncounted {
         let taken = self.0.min(max_bytes);
         self.0 -= taken;
@@ -274,7 +275,8 @@ pub fn release() {
     mi_collect(true);
 }
 
-/// Returns whether `block` is in a mostly empty allocator page, which moving such blocks would free.
+/// Returns whether `block` is on a mostly empty allocator page. Defragmentation moves such blocks so that the page can
+/// be freed.
 #[inline]
 pub fn is_sparse<T>(block: &T) -> bool {
     /// A page is sparse if less than this percentage of its blocks is in use. The allocator fills its emptiest pages
@@ -330,12 +332,13 @@ pub(super) fn first_arena() -> Option<Range<usize>> {
         let (start, end) = line.split(' ').next()?.split_once('-')?;
         Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
     };
-    // mimalloc has no function that returns this arena, but its main heap keeps the oldest blocks there.
+    // mimalloc has no function that returns its first arena. A small allocation from the main heap lands in that arena,
+    // so its address identifies the mapping.
     let block = Box::new(0u8);
     maps.lines().filter_map(addresses).find(|mapping| mapping.contains(&std::ptr::from_ref(&*block).addr()))
 }
 
-/// Reserves address space that mimalloc uses before it reserves any more itself. Returns its addresses.
+/// Reserves an address range that mimalloc uses up before reserving more by itself. Returns the range.
 pub(super) fn reserve_arena(bytes: usize) -> Option<Range<usize>> {
     let (mut arena, mut reserved) = (std::ptr::null_mut(), 0);
     // SAFETY: both calls write to a live local, and the second receives the arena that the first created.
@@ -426,7 +429,7 @@ pub mod tests {
         let with = used_bytes();
         std::thread::spawn(move || drop(block)).join().expect("the thread ends");
         let without = used_bytes();
-        // Other tests allocate meanwhile, but nowhere near this much.
+        // Other tests allocate concurrently, but far less than the 8 MiB margin.
         assert!(with - without > BYTES - (8 << 20), "{with} {without}");
         assert!(peak_bytes() >= without);
         assert!(resident_bytes().expect("statm is readable") > 0);

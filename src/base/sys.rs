@@ -19,7 +19,7 @@ fn checked(result: c_int) -> io::Result<c_int> {
     if result == -1 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-// The machine
+// System information
 
 /// Returns the kernel name, release and architecture, as `uname -srm` prints them.
 pub(crate) fn operating_system() -> String {
@@ -64,7 +64,7 @@ pub(crate) fn local_time(unix_seconds: u64) -> CalendarTime {
     }
 }
 
-// The process
+// Process control and resource usage
 
 /// CPU time used so far, in the kernel and in user space.
 #[derive(Clone, Copy)]
@@ -112,7 +112,8 @@ pub(crate) fn avoid_huge_pages(addresses: Range<usize>) {
 pub(crate) enum PageAdvice {
     Small,
     Huge,
-    /// Copies the content into huge pages now (Linux 6.1). Otherwise the kernel does so in the background, slowly.
+    /// Copies the range into huge pages immediately (requires Linux 6.1). Without this advice, the kernel does so
+    /// slowly in the background.
     Collapse,
 }
 
@@ -144,7 +145,8 @@ pub(crate) fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) ->
 pub(crate) struct SmallPagesGuard(());
 
 impl SmallPagesGuard {
-    /// Returns `None` if huge pages are already off, or a sandbox forbids the change.
+    /// Disables huge pages until the guard is dropped. Returns `None` if they are already disabled, or if a sandbox
+    /// forbids the change.
     pub(crate) fn begin() -> Option<SmallPagesGuard> {
         // SAFETY: this option takes no pointer.
         let is_thp_enabled = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) } == 0;
@@ -167,7 +169,7 @@ fn disable_huge_pages(is_disabled: bool) -> bool {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, libc::c_ulong::from(is_disabled), UNUSED, UNUSED, UNUSED) == 0 }
 }
 
-/// The process in which [`fork`] has returned.
+/// Which of the two processes is running after [`fork`] returns.
 pub(crate) enum Forked {
     Parent,
     Child,
@@ -320,7 +322,7 @@ impl Drop for RawTerminal {
     }
 }
 
-// Text
+// Text formatting, parsing and searching
 
 /// Formats `number` like `%.*g`. The buffer is large enough for a precision of up to 24.
 pub(crate) fn format_general(buffer: &mut [u8; 32], number: f64, precision: c_int) -> &[u8] {
@@ -389,8 +391,8 @@ impl MappedFile {
 
     pub fn bytes(&self) -> &[u8] {
         // SAFETY: `len` bytes stay mapped while `self` lives. A node may append to the file concurrently, which does
-        // not change them. Overwriting the file may make this process report garbage, and truncating it may kill this
-        // process with a signal. Neither can make it write anything.
+        // not change the mapped bytes. Overwriting the file may make this process report garbage, and truncating the
+        // file may kill this process with a signal. Neither can cause this process to write to memory.
         unsafe { slice::from_raw_parts(self.start, self.len) }
     }
 }

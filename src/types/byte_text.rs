@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStringExt;
 
 const ESCAPE: char = char::REPLACEMENT_CHARACTER;
 
-/// Returns the text from which [`decode`] restores `bytes`.
+/// Encodes arbitrary bytes as valid UTF-8 text. [`decode`] restores the original bytes.
 pub(crate) fn encode(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

@@ -11,13 +11,14 @@
 pub(crate) const STEP: usize = 16;
 /// Length at which a segment splits instead of growing, so that a lookup takes at most seven comparisons.
 pub(crate) const MAX_SEGMENT_LEN: usize = 7 * STEP;
-/// Two sibling segments merge if their combined length is at most this. Half the maximum leaves the result far from its
-/// next split.
+/// Two sibling segments merge if together they hold at most this many elements. The limit is half of a full segment, so
+/// that the merged segment does not split again soon.
 pub(crate) const MAX_MERGED_LEN: usize = MAX_SEGMENT_LEN / 2;
 /// The smallest capacity of a segment that is not empty.
 const MIN_CAPACITY: usize = 4;
 
-/// Returns the slot for `position` in a directory that indexes the `bits` bits after the first `used`.
+/// Returns the directory slot for the hash `position`: skips the first `used` bits, and takes the next `bits` bits as
+/// the index.
 #[inline]
 pub(crate) fn directory_index(position: u64, used: u8, bits: u8) -> usize {
     // Two shifts, since `bits` can be 0 and a shift by 64 is not defined.
@@ -37,8 +38,8 @@ pub(crate) fn capacity_for(len: usize) -> usize {
     }
 }
 
-/// Returns whether a segment should release memory. It waits until one and a half steps are free, so that it need not
-/// grow again soon.
+/// Returns whether a segment should release memory. A segment shrinks only when it has room for one and a half times
+/// [`STEP`] more elements, so that it need not grow again soon.
 #[inline]
 pub(crate) fn should_shrink(len: usize, capacity: usize) -> bool {
     len == 0

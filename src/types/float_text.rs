@@ -12,7 +12,8 @@ pub(crate) enum FloatText<'a> {
     Hex(Hex),
 }
 
-/// `<whole>.<fraction> * 10^exponent`, digits only.
+/// A parsed decimal number with the value `<whole>.<fraction> * 10^exponent`. `whole` and `fraction` contain only
+/// digits.
 pub(crate) struct Decimal<'a> {
     pub negative: bool,
     whole: &'a [u8],
@@ -20,7 +21,8 @@ pub(crate) struct Decimal<'a> {
     exponent: i64,
 }
 
-/// `mantissa * 2^exponent`. `sticky` is set if non-zero low digits were dropped.
+/// A parsed hexadecimal number with the value `mantissa * 2^exponent`. `sticky` is set if non-zero low digits were
+/// dropped.
 pub(crate) struct Hex {
     pub negative: bool,
     mantissa: u128,
@@ -40,7 +42,7 @@ pub(crate) struct Format {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rounded {
     Zero,
-    /// The mantissa's highest bit is set, unless the exponent is the format's lowest.
+    /// A finite, non-zero number. The mantissa's highest bit is set, unless the exponent is the format's minimum.
     Finite {
         mantissa: u64,
         exponent: i32,
@@ -91,8 +93,8 @@ fn split_digits(text: &[u8], is_digit: fn(&u8) -> bool) -> Option<(&[u8], &[u8],
 
 /// Parses `<marker>[sign]<digits>`, or empty input as 0. A huge exponent saturates.
 fn scan_exponent(text: &[u8], marker: u8) -> Option<i64> {
-    /// The value at which exponents saturate: too large for any number of digits to offset, and small enough that sums
-    /// cannot overflow.
+    /// Larger exponents are clamped to this value. No number has enough digits to compensate for such an exponent, and
+    /// sums of exponents cannot overflow.
     const MAX_EXPONENT: i64 = 1 << 60;
     let Some((&first, rest)) = text.split_first() else { return Some(0) };
     if first.to_ascii_lowercase() != marker {
@@ -128,9 +130,9 @@ impl Decimal<'_> {
         if digits.is_empty() {
             return Rounded::Zero;
         }
-        // The value is in [10^(magnitude-1), 10^magnitude). Since 2^3 < 10, a third of a binary exponent bounds the
-        // decimal one. Values outside these bounds skip the arithmetic, which would take too long for an exponent of a
-        // billion.
+        // The value is in [10^(magnitude-1), 10^magnitude). Because 2^3 < 10, the format's binary exponent limits
+        // divided by 3 are safe limits for the decimal exponent. Values outside these limits skip the exact arithmetic,
+        // which would take too long for an exponent such as one billion.
         let magnitude = digits.len() as i64 + exponent;
         if magnitude - 1 > i64::from(format.max_exponent + format.mantissa_bits as i32) / 3 {
             return Rounded::Infinite;
@@ -176,7 +178,8 @@ impl Hex {
         round(self.mantissa, self.exponent, self.sticky, format)
     }
 
-    /// Appends a digit. `place` is added to the exponent if the digit fits in the mantissa.
+    /// Appends a hexadecimal digit. `place` is 0 before the point and -4 after it. If the mantissa is full, the digit
+    /// is dropped and the exponent grows by 4 more.
     fn push(&mut self, digit: u8, place: i64) {
         let value = char::from(digit).to_digit(16).unwrap_or(0);
         if self.mantissa >> 120 == 0 {

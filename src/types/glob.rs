@@ -19,7 +19,8 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
         return pattern.is_empty();
     }
     let (mut at, mut seen) = (0, 0);
-    // The backtracking point: the pattern offset after the last `*`, and the text offset up to which it has matched.
+    // Where to resume after a mismatch: the pattern offset after the last `*`, and the text offset up to which that `*`
+    // has matched.
     let mut star = None;
     while seen < text.len() {
         if pattern.get(at) == Some(&b'*') {

@@ -84,7 +84,7 @@ fn enqueue(pending: Pending) {
 }
 
 fn set_bytes(bytes: usize) {
-    // A decrease wraps around, and so does `fetch_add`, so the total stays correct.
+    // If the byte count decreases, the difference wraps around. `fetch_add` wraps too, so the total stays correct.
     ALL_BYTES.fetch_add(bytes.wrapping_sub(BYTES.replace(bytes)), Ordering::Relaxed);
 }
 
@@ -99,8 +99,8 @@ pub(crate) fn len() -> usize {
     QUEUE.with_borrow(Vec::len)
 }
 
-/// Returns the approximate bytes queued on all threads. They still count as used memory, but eviction need not reclaim
-/// them.
+/// Returns the approximate number of bytes waiting to be freed on all threads. These bytes still count as used memory,
+/// but no keys need to be evicted for them.
 #[inline]
 pub(crate) fn all_bytes() -> usize {
     ALL_BYTES.load(Ordering::Relaxed)

@@ -16,7 +16,7 @@ const EXTENDED: Format = Format { mantissa_bits: 64, min_exponent: -16445, max_e
 /// Redis rejects numbers of this many bytes or more (`MAX_LONG_DOUBLE_CHARS`).
 const MAX_CHARS: usize = 5 * 1024;
 
-/// Number of decimal places printed: as many as still look exact for typical input.
+/// The number of decimal places printed. It is the largest number at which typical input shows no rounding error.
 const FRACTION_DIGITS: usize = 17;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,10 +137,12 @@ impl Sub for LongDouble {
 
 /// Adds two (negative, mantissa, exponent) values. The first exponent must be at least the second.
 fn add_finite((negative, a, e): (bool, u64, i32), (other_negative, b, f): (bool, u64, i32)) -> LongDouble {
-    /// Extra bits below the mantissa: the most that still leave room for a carry.
+    /// The number of extra low-order bits used during addition. It is the maximum that leaves room for a carry in a
+    /// `u128`.
     const GUARD_BITS: u32 = 63;
     if a == 0 {
-        // Zero has the minimum exponent, so the other operand has it too and is the result.
+        // The first operand is zero, which has the minimum exponent. The second operand therefore has the same
+        // exponent, and is the sum.
         let negative = if b == 0 { negative && other_negative } else { other_negative };
         return LongDouble { negative, magnitude: Magnitude::Finite { mantissa: b, exponent: f } };
     }
@@ -305,7 +307,8 @@ mod tests {
 
     #[test]
     fn ties_and_the_smallest_differences() {
-        // From 2^63, the mantissa's last bit is worth 1, so exactly 0.5 is a tie and anything more rounds up.
+        // At 2^63 and above, the mantissa's last bit has the value 1. Adding exactly 0.5 is then a tie, and adding more
+        // rounds up.
         assert_eq!(sum("9223372036854775809", "0.5"), "9223372036854775810");
         assert_eq!(sum("9223372036854775808", "0.5"), "9223372036854775808");
         assert_eq!(sum("18446744073709551614", "0.5"), "18446744073709551614");

@@ -19,7 +19,8 @@ pub(super) enum Packing {
 /// Maximum number of runs skipped after a failed compression attempt.
 const MAX_SKIPPED_RUNS: u8 = 63;
 
-/// Exponential backoff for compression: after attempts that saved nothing, more and more runs are skipped.
+/// Exponential backoff for compression: each attempt that saves no memory roughly doubles the number of runs that are
+/// then left uncompressed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CompressionBackoff {
     runs_to_skip: u8,

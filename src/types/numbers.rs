@@ -28,7 +28,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     if text.len() > MAX_I64_CHARS || (text.first() == Some(&b'0') && text.len() > 1) || text.is_empty() {
         return None;
     }
-    // Nineteen digits always fit.
+    // A number with up to 19 digits always fits in a `u64`, so only the 20th digit needs an overflow check.
     let mut value = 0u64;
     for &byte in text.iter().take(MAX_I64_CHARS - 1) {
         value = value * 10 + u64::from(digit(byte)?);

@@ -8,7 +8,8 @@ use super::stream::{self, Stream};
 use super::zset::{self, Zset};
 use crate::base::memory::DefragStats;
 
-/// Declares [`Kind`] together with its list and its names, so that neither can miss a type.
+/// Declares the [`Kind`] enum, `Kind::ALL` and `Kind::name` from a single list, so that they always cover the same
+/// types.
 macro_rules! kinds {
     ($($variant:ident = $name:literal,)*) => {
         /// The type of a value.
@@ -157,9 +158,11 @@ impl std::fmt::Debug for Object {
 }
 
 impl Object {
-    /// Reallocates parts that are on sparse pages, so that the pages can be returned to the system. A list is moved in
-    /// one call unless it is very large, a stream is never moved, and other types move a few elements per call. Returns
-    /// the next position: 0 starts a pass, and a result of 0 ends it.
+    /// Defragments the object by reallocating parts that are on mostly empty allocator pages. Sets, hashes and sorted
+    /// sets move a few elements per call. A list is moved in one call, unless it is very large. A stream is never
+    /// moved.
+    ///
+    /// Returns the position for the next call. Pass 0 to start a pass; a result of 0 means that the pass is complete.
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         match self {
             Object::List(list) => {

@@ -39,7 +39,7 @@ pub enum Item<'a> {
 pub(crate) type IntegerText = [u8; MAX_INTEGER_TEXT];
 
 impl<'a> Item<'a> {
-    /// Returns the item that `text` is stored as.
+    /// Converts `text` to its stored form: an integer if it is a canonical decimal `i64`, and a string otherwise.
     #[inline]
     pub fn of(text: &'a [u8]) -> Self {
         match parse_canonical(text) {
@@ -86,13 +86,13 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Appends a text.
+/// Appends `text` to a packed run, as an integer if it is a canonical decimal number.
 #[inline]
 pub(crate) fn push(out: &mut Vec<u8>, text: &[u8]) {
     push_item(out, Item::of(text));
 }
 
-/// Appends an element. A string must not be the text of an integer.
+/// Appends an element to a packed run. An `Item::Str` must not hold a canonical decimal number.
 #[inline]
 pub(crate) fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
     match item {

@@ -106,7 +106,8 @@ fn skip_blanks(line: &[u8]) -> &[u8] {
     &line[blanks..]
 }
 
-/// Matches C's `isspace`. That includes vertical tab and form feed, although these do not end an unquoted word.
+/// Returns whether `byte` is whitespace according to C's `isspace`. Vertical tab and form feed count as whitespace,
+/// although they do not end an unquoted word.
 pub(crate) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r')
 }
@@ -157,7 +158,8 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
     Quoted(bytes).to_string()
 }
 
-/// Returns the word unchanged if [`split_quoted`] would parse it back, and as a [`Quoted`] string otherwise.
+/// Quotes `word` unless it consists only of printable ASCII without spaces or quotes. [`split_quoted`] can parse the
+/// result.
 pub(crate) fn quote_if_needed(word: &[u8]) -> String {
     let is_plain = !word.is_empty() && word.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(byte));
     if is_plain { String::from_utf8_lossy(word).into_owned() } else { quote(word) }

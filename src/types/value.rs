@@ -111,7 +111,8 @@ impl Value {
 #[derive(Clone, Debug)]
 pub struct DetachedValue {
     pub value: Value,
-    /// Whether the encoding was `raw`, which is preserved even for a short string.
+    /// Whether the string had the `raw` encoding. The key keeps that encoding when the value is stored again, even if
+    /// the string is short.
     pub raw: bool,
     pub expire_at_ms: Option<u64>,
 }

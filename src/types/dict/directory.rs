@@ -24,7 +24,7 @@ use crate::types::extendible::directory_index;
 
 /// A child of a directory.
 pub(super) trait LocalDepth {
-    /// Returns the number of leading position bits that all of the child's contents share.
+    /// Returns the number of leading hash bits that all elements under this child have in common.
     fn depth(&self) -> u8;
 }
 
@@ -33,9 +33,9 @@ pub(super) struct Directory<T> {
     slots: Vec<Option<Arc<T>>>,
     /// Number of directory slots that hold a child.
     children: u32,
-    /// Number of position bits consumed by the levels above.
+    /// The number of leading hash bits that the directories above this one have used.
     consumed_bits: u8,
-    /// Number of position bits that this level resolves.
+    /// The number of hash bits that index this directory.
     bits: u8,
 }
 
@@ -60,7 +60,7 @@ impl<T: LocalDepth> Directory<T> {
         self.bits
     }
 
-    /// Returns the number of position bits resolved by this level and those above it.
+    /// Returns the number of leading hash bits used by this directory and the directories above it.
     #[inline]
     pub(super) fn resolved_bits(&self) -> u8 {
         self.consumed_bits + self.bits
@@ -149,14 +149,15 @@ impl<T: LocalDepth> Directory<T> {
         }
     }
 
-    /// Returns the first slot in the upper half of the range of the given depth that contains `position`.
+    /// Takes the range of hashes that share their first `depth` bits with `position`, and returns the first directory
+    /// slot of that range's upper half.
     fn upper_half(&self, position: u64, depth: u8) -> usize {
         let width = 1usize << (self.resolved_bits() - depth);
         (self.index(position) & !(width - 1)) + width / 2
     }
 
-    /// Assigns the upper half of the range of the child at `position` to `upper`. `depth` is the child's depth before
-    /// the split.
+    /// Records that the child covering `position` has split: `upper` takes over the upper half of the child's hash
+    /// range. `depth` is the child's depth before the split.
     pub(super) fn split(&mut self, position: u64, depth: u8, upper: T) {
         if self.resolved_bits() == depth {
             self.double();
@@ -167,7 +168,8 @@ impl<T: LocalDepth> Directory<T> {
         self.children += 1;
     }
 
-    /// Returns the buddy of the child of the given depth at `position`, if the buddy has the same depth.
+    /// Returns the sibling with which the child covering `position` could merge. Returns `None` unless the sibling also
+    /// has depth `depth`.
     pub(super) fn sibling(&self, position: u64, depth: u8) -> Option<&T> {
         if depth == self.consumed_bits {
             return None;
@@ -176,8 +178,8 @@ impl<T: LocalDepth> Directory<T> {
         (child.depth() == depth).then_some(child)
     }
 
-    /// Merges two siblings of the given depth. `join` must move the upper one's contents into the lower one and
-    /// decrement its depth.
+    /// Merges two sibling children of depth `depth`. `join` must move the contents of the upper sibling into the lower
+    /// sibling, and decrement the lower sibling's depth.
     pub(super) fn merge(&mut self, position: u64, depth: u8, join: impl FnOnce(&mut T, T))
     where
         T: Clone,
@@ -224,14 +226,15 @@ impl<T: LocalDepth> Directory<T> {
         self.slots.capacity() * size_of::<Option<Arc<T>>>()
     }
 
-    /// Returns the slots, for teardown.
+    /// Consumes the directory and returns its slots, so that the children can be freed incrementally.
     pub(super) fn into_slots(self) -> Vec<Option<Arc<T>>> {
         self.slots
     }
 }
 
-/// Frees children from the end. Calls `free` for each unshared child, which returns its cost and whether the child is
-/// now empty. A shared child costs 1. Returns the unused budget, which is non-zero only if no children remain.
+/// Frees children from the end of `slots` until `budget` is spent. For each unshared child it calls `free`, which
+/// returns the budget used and whether the child is now empty. A shared child uses 1. Returns the unused budget, which
+/// is non-zero only if no children remain.
 pub(super) fn drop_from_end<T>(
     slots: &mut Vec<Option<Arc<T>>>,
     mut budget: usize,

@@ -35,9 +35,9 @@ use segment::{FINER_BITS, Segment};
 use crate::base::prefetch;
 use crate::types::extendible::MAX_MERGED_LEN;
 
-/// Maximum bits of a node's directory: 2 KiB of slots.
+/// The maximum number of hash bits that index a node's directory. At this size, the slots take 2 KiB.
 const NODE_BITS: u8 = 8;
-/// Maximum bits of the root directory, reached above 10^10 elements.
+/// The maximum number of hash bits that index the root directory. Only tables with more than 10^10 elements reach it.
 const ROOT_BITS: u8 = 20;
 /// Maximum number of hash bits that the directories resolve.
 pub(crate) const MAX_DEPTH: u8 = ROOT_BITS + NODE_BITS;
@@ -56,7 +56,7 @@ const ARC_BYTES: usize = 16;
 pub(crate) trait Element: Clone + Send + Sync {
     fn name(&self) -> &[u8];
 
-    /// Returns the 16 bits that the pointer stores for the containing table. A clone inherits them.
+    /// Returns the 16-bit tag that the containing table stores in this pointer. A clone has the same tag.
     fn tag(&self) -> u16;
     fn set_tag(&mut self, tag: u16);
 
@@ -211,7 +211,8 @@ impl<E: Element> Dict<E> {
         Some(self.remove_at(hash, index))
     }
 
-    /// Removes an element by hash when its name is unknown. `is_meant` selects it among the few candidates.
+    /// Removes an element whose hash is known but whose name is not. `is_meant` picks the element from the few
+    /// candidates that match the hash.
     pub(crate) fn take_where(&mut self, hash: u64, is_meant: impl Fn(&E) -> bool) -> Option<E> {
         let index = self.segment(hash).find_where(hash, is_meant)?;
         Some(self.remove_at(hash, index))
@@ -221,8 +222,8 @@ impl<E: Element> Dict<E> {
     fn remove_at(&mut self, position: u64, index: usize) -> E {
         let segment = self.segment_mut(position);
         let element = segment.swap_remove(index);
-        // Check for a merge only if this segment has at most half of the merged limit. That always holds for the
-        // smaller of two mergeable siblings.
+        // Try to merge only if this segment has at most half of `MAX_MERGED_LEN` elements. If two siblings can merge,
+        // the smaller one always meets that condition.
         let may_merge = segment.len() <= MAX_MERGED_LEN / 2;
         self.len -= 1;
         self.element_bytes -= element.heap_bytes();
@@ -249,7 +250,8 @@ impl<E: Element> Dict<E> {
         self.segments += 1;
     }
 
-    /// Merges the segment at `position` with its sibling if they fit. Returns whether it did.
+    /// Merges the segment at `position` with its sibling if their elements fit in one segment. Returns whether they
+    /// were merged.
     fn merge_segment(&mut self, position: u64) -> bool {
         let segments = &self.nodes.get(position).segments;
         let segment = segments.get(position);
@@ -263,7 +265,8 @@ impl<E: Element> Dict<E> {
         true
     }
 
-    /// Merges the node at `position` with its sibling if they fit. Returns whether it did.
+    /// Merges the node at `position` with its sibling if their segments fit in one node. Returns whether they were
+    /// merged.
     fn merge_node(&mut self, position: u64) -> bool {
         let node = self.nodes.get(position);
         let depth = node.depth();
@@ -278,7 +281,8 @@ impl<E: Element> Dict<E> {
         true
     }
 
-    /// Returns the total heap size, with an estimate for the table structure. Shared memory counts in each clone.
+    /// Returns the total heap size, with an estimate for the table structure. Memory shared between clones is counted
+    /// in full by each clone.
     pub(crate) fn heap_bytes(&self) -> usize {
         let spare = MEAN_SPARE_ELEMENTS * size_of::<E>() + MEAN_SLOTS * size_of::<usize>();
         let segment = ARC_BYTES + size_of::<Segment<E>>() + spare;
@@ -286,7 +290,8 @@ impl<E: Element> Dict<E> {
         self.element_bytes + self.len * size_of::<E>() + self.segments * segment + nodes
     }
 
-    /// Empties the table and frees about `budget` of its former elements. Returns whether more remain to be freed.
+    /// Empties the table and frees about `budget` of the removed elements. Returns whether more elements remain to be
+    /// freed.
     pub(crate) fn drop_some(&mut self, budget: usize) -> bool {
         if self.len > 0 {
             let old = std::mem::take(self);

@@ -19,11 +19,11 @@ use super::directory::LocalDepth;
 use crate::base::memory;
 use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN, STEP, capacity_for, matches, should_shrink};
 
-/// Width of a tag.
+/// The width in bits of a tag, the part of an element's hash that is stored in its pointer.
 const TAG_BITS: u8 = 16;
-/// Tags are recomputed each time the depth crosses a multiple of this.
+/// The tags of a segment's elements are recomputed whenever the segment's depth crosses a multiple of this value.
 const TAG_STEP: u8 = 8;
-/// Number of hash bits beyond the segment's depth that a tag always contains.
+/// The minimum number of hash bits in an element's tag that the directories have not yet used to select the segment.
 pub(super) const FINER_BITS: u8 = TAG_BITS - TAG_STEP;
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ fn fingerprint(hash: u64) -> u8 {
     hash as u8
 }
 
-/// Returns the number of hash bits that precede the tag at this depth.
+/// Returns the number of leading hash bits that are skipped when computing a tag in a segment of this depth.
 #[inline]
 fn before_tag(depth: u8) -> u8 {
     depth & !(TAG_STEP - 1)
@@ -114,7 +114,7 @@ impl<E: Element> Segment<E> {
         Some(MAX_SEGMENT_LEN + past)
     }
 
-    /// Returns whether another element requires a split.
+    /// Returns whether the segment must be split before another element is added.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.len() >= MAX_SEGMENT_LEN
@@ -168,7 +168,7 @@ impl<E: Element> Segment<E> {
         self.elements.shrink_to(capacity);
     }
 
-    /// Releases spare capacity, if there is enough of it.
+    /// Shrinks the element array if it has enough unused capacity.
     #[inline]
     fn shrink(&mut self) {
         if should_shrink(self.len(), self.elements.capacity()) {
@@ -188,7 +188,8 @@ impl<E: Element> Segment<E> {
         }
     }
 
-    /// Moves the elements whose next hash bit is set to a new segment, making both one bit deeper.
+    /// Splits the segment on the next hash bit. Elements with that bit set move to the returned segment, and the depth
+    /// of both segments increases by one.
     pub(super) fn split(&mut self) -> Self {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN);
         let bit = 1 << (TAG_BITS - 1 - (self.depth - before_tag(self.depth)));
@@ -209,7 +210,8 @@ impl<E: Element> Segment<E> {
         upper
     }
 
-    /// Absorbs the sibling's elements and decrements the depth. The two must total at most [`MAX_MERGED_LEN`].
+    /// Moves the sibling's elements into this segment and decrements the depth. Together, the segments must hold at
+    /// most [`MAX_MERGED_LEN`] elements.
     pub(super) fn merge(&mut self, mut other: Self) {
         debug_assert!(self.len() + other.len() <= MAX_MERGED_LEN && self.depth == other.depth);
         let depth = self.depth - 1;
@@ -228,8 +230,8 @@ impl<E: Element> Segment<E> {
         self.elements.iter().filter(move |element| u32::from(element.tag()) >> unread == wanted)
     }
 
-    /// Reallocates the array if it is on a sparse page, and calls `each` to relocate the elements. Returns the bytes
-    /// moved.
+    /// Defragments the segment: reallocates the element array if it is on a mostly empty allocator page, and calls
+    /// `each` to move the elements. Returns the number of bytes moved.
     pub(super) fn relocate(&mut self, each: impl FnMut(&mut E) -> usize) -> usize {
         memory::relocate(&mut self.elements) + self.elements.iter_mut().map(each).sum::<usize>()
     }

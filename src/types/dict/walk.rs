@@ -11,8 +11,8 @@ const CURSOR_BITS: u32 = (MAX_DEPTH + FINER_BITS) as u32;
 /// The maximum number of hash ranges that one scan call examines per requested element. It bounds the work spent on
 /// empty ranges.
 const PARTS_PER_ELEMENT: usize = 10;
-/// Maximum attempts of rejection sampling before any non-empty segment is accepted. Each attempt fails with probability
-/// 1/3.
+/// The maximum number of rejection-sampling attempts when picking a random element. Each attempt fails with probability
+/// 1/3. After the last attempt, any non-empty segment is accepted.
 const MAX_TRIES: usize = 64;
 
 impl<E: Element> Dict<E> {
@@ -21,9 +21,9 @@ impl<E: Element> Dict<E> {
         self.nodes.iter().flat_map(|node| node.segments.iter()).flat_map(Segment::elements)
     }
 
-    /// Visits about `count` elements from `cursor`, and returns the next cursor. 0 starts a scan, and a result of 0
-    /// ends it. An element that exists throughout the scan is visited at least once, and twice only if the table
-    /// shrinks meanwhile.
+    /// Visits about `count` elements from `cursor`, and returns the next cursor. A scan starts with cursor 0 and is
+    /// complete when 0 is returned. An element that exists throughout the scan is visited at least once. It is visited
+    /// twice only if the table shrinks during the scan.
     pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&E)) -> u64 {
         if cursor >> CURSOR_BITS != 0 {
             return 0;
@@ -34,7 +34,8 @@ impl<E: Element> Dict<E> {
         loop {
             let segment = self.segment(position);
             let finest = segment.depth() + FINER_BITS;
-            // Use a range no coarser than the cursor's alignment, because earlier positions were already visited.
+            // The next hash range must start at the cursor, because earlier hashes were already visited. The cursor's
+            // alignment therefore limits the size of the range.
             let aligned = (u64::BITS - position.trailing_zeros()) as u8;
             let depth = aligned.clamp(segment.depth() + subdivision_bits(segment.len(), left), finest);
             let mut visited = 0;
@@ -54,8 +55,9 @@ impl<E: Element> Dict<E> {
         }
     }
 
-    /// Defragments the segment at `position`. `each` relocates one element if needed and returns the bytes moved.
-    /// Memory shared with clones is not moved. Returns the next position: 0 starts a pass, and a result of 0 ends it.
+    /// Defragments the segment at `position`, except for memory shared with clones. `each` moves one element if needed
+    /// and returns the bytes moved. Returns the position for the next call. Pass 0 to start a pass; a result of 0 means
+    /// that the pass is complete.
     pub(crate) fn relocate(
         &mut self,
         position: u64,

@@ -9,8 +9,8 @@ use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MAX_STEPS, MIN_LATITUDE,
 
 /// Half the earth's circumference in the Mercator projection: the radius at which one cell covers everything.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
-/// Cells narrow towards the poles, so a search uses cells twice as large (one bit fewer per coordinate) beyond each of
-/// these two latitudes.
+/// Geohash cells get narrower towards the poles. Beyond each of these two latitudes, a search doubles the cell size by
+/// using one bit fewer per coordinate.
 const NARROW_LATITUDE: f64 = 66.0;
 const NARROWER_LATITUDE: f64 = 80.0;
 /// The minimum geohash precision, in bits per coordinate, at which neighbouring cells may be excluded from a search. At
@@ -20,7 +20,8 @@ const MIN_STEPS_TO_EXCLUDE: u32 = 2;
 /// replies.
 const NEIGHBOURHOOD: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// A margin above the rounding error of distances, applied both in metres and as a fraction.
+/// A safety margin that exceeds the rounding error of distances. The search radius is enlarged by this fraction, plus
+/// this many metres.
 const LATITUDE_SLACK: f64 = 1e-3;
 
 /// A unit of length.
@@ -76,7 +77,7 @@ impl GeoShape {
                 if place.latitude_distance_m(centre) > height * metres / 2.0 {
                     return None;
                 }
-                // Measured at the latitude of the point, not of the centre.
+                // The east-west distance is measured at the latitude of the point, not at the latitude of the centre.
                 let across = place.distance_m(Point { longitude: centre.longitude, ..place });
                 (across <= width * metres / 2.0).then(|| centre.distance_m(place))
             }
@@ -150,7 +151,8 @@ fn neighbours_reach(cell: Cell, bounds: &Bounds) -> bool {
 pub(crate) struct Cells {
     cells: [Option<Cell>; NEIGHBOURHOOD.len()],
     at: usize,
-    /// Index of the last cell returned. 0 disables the duplicate check.
+    /// The index of the last cell returned, used to skip a duplicate cell. If it is 0 (the centre cell), no cell is
+    /// skipped.
     last: usize,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Point {
     pub latitude: f64,
 }
 
-/// A hash prefix, which stands for all points whose hashes start with it.
+/// A rectangular area of the map: all points whose geohashes start with the same prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cell {
     bits: u64,
@@ -92,8 +92,9 @@ impl Point {
         EARTH_RADIUS_M * (to.latitude.to_radians_as_c() - self.latitude.to_radians_as_c()).abs()
     }
 
-    /// Returns the standard geohash, as GEOHASH prints it. It covers latitudes from pole to pole, so its bits differ
-    /// from the score's. There are only 52 bits and the last digit would need three more, so that digit is always 0.
+    /// Returns the standard geohash string, as GEOHASH prints it. A standard geohash covers latitudes from pole to
+    /// pole, so its bits differ from those of the score. The last character is always `0`, because 11 characters need
+    /// 55 bits and only 52 are available.
     pub(crate) fn text(self) -> [u8; TEXT_LEN] {
         let hash = Cell::of(self, MAX_STEPS, (-90.0, 90.0)).bits;
         let mut text = [DIGITS[0]; TEXT_LEN];
@@ -135,7 +136,7 @@ impl Radians for f64 {
 impl Cell {
     fn of(point: Point, steps: u32, latitudes: (f64, f64)) -> Self {
         let cells = (1u64 << steps) as f64;
-        // At the upper limit the result overflows `steps` bits by one, as in Redis.
+        // As in Redis, a coordinate exactly at the upper limit gives a result that is one bit wider than `steps`.
         let fraction = |value: f64, low: f64, high: f64| ((value - low) / (high - low) * cells) as u32;
         let latitude = fraction(point.latitude, latitudes.0, latitudes.1);
         let longitude = fraction(point.longitude, MIN_LONGITUDE, MAX_LONGITUDE);
@@ -173,7 +174,7 @@ impl Cell {
     }
 }
 
-/// Spreads the bits to the even positions of the result.
+/// Moves bit `i` of the input to bit `2 * i` of the result.
 fn spread(bits: u32) -> u64 {
     let mut wide = u64::from(bits);
     for (shift, mask) in [
@@ -188,7 +189,7 @@ fn spread(bits: u32) -> u64 {
     wide
 }
 
-/// Collects the bits at even positions. Reverses `spread`.
+/// Moves bit `2 * i` of the input to bit `i` of the result, which reverses `spread_to_even_bits`.
 fn gather(wide: u64) -> u32 {
     let mut bits = wide & 0x5555_5555_5555_5555;
     for (shift, mask) in [

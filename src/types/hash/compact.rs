@@ -23,7 +23,8 @@ pub(crate) const EMPTY: &[u8] = &[0];
 
 const EXPIRING: u8 = 1;
 const COUNT_SHIFT: u32 = 1;
-/// The largest count that the header stores. At this value, the length is found by scanning the run.
+/// The largest field count that the header can store. If the header holds this value, the real count is found by
+/// scanning the fields.
 const MAX_HEADER_COUNT: usize = 127;
 const HEAD_BYTES: usize = 1;
 const EARLIEST_BYTES: usize = 8;
@@ -224,7 +225,7 @@ pub(crate) fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms
         keep_expiries(bytes);
         note_expiry(bytes, expire_at_ms);
     }
-    // A saturated count stays saturated, so the exact length is not needed.
+    // A header count at `MAX_HEADER_COUNT` stays at that value, so the exact number of fields is not needed.
     let known = usize::from(bytes[0] >> COUNT_SHIFT);
     set_len(bytes, known + 1);
     packed::push(bytes, field);
@@ -259,7 +260,8 @@ pub(crate) fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option
     Some(before)
 }
 
-/// Removes all expired fields, calling `removed` for each first. Returns how many it removed.
+/// Removes all expired fields, and calls `removed` with each name before the field is removed. Returns the number of
+/// fields removed.
 pub(crate) fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(Item<'_>)) -> usize {
     if is_live(earliest_expiry(bytes), now_ms) {
         return 0;
@@ -288,7 +290,8 @@ pub(crate) fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(I
 /// Replaces the element at `start..end` with `item`.
 fn put(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>) {
     let (old, new, before) = (end - start, item.encoded_len(), bytes.len());
-    // Encode the item after the run. If the run will grow, first move the item past the run's new end.
+    // Encode the new item at the end of the buffer, as temporary storage. If the hash grows, move the encoded item
+    // further back so that shifting the other elements does not overwrite it.
     packed::push_item(bytes, item);
     let mut from = before;
     if new > old {

@@ -18,9 +18,9 @@
 
 use std::sync::Arc;
 
-/// Maximum deadlines per leaf: 2 KiB.
+/// The maximum number of deadlines in a leaf. A full leaf takes 2 KiB.
 const LEAF_EXPIRIES: usize = if cfg!(test) { 8 } else { 128 };
-/// Maximum children per inner node: 1.5 KiB.
+/// The maximum number of children of an inner node. A full node takes 1.5 KiB.
 const INNER_CHILDREN: usize = if cfg!(test) { 6 } else { 64 };
 /// Initial capacity of a node.
 const MIN_CAPACITY: usize = 4;
@@ -173,8 +173,8 @@ fn insert(node: &mut Arc<Node>, deadline: Deadline) -> Option<Child> {
     }
 }
 
-/// Inserts `item` at `at`, splitting first if `items` is full, and returns the right half of a split. An item appended
-/// at the end forms the right half alone, so that ascending expiries leave full nodes.
+/// Inserts `item` at index `at`. If `items` is full, it is split first and the right half is returned. When appending
+/// to a full node, only the new item goes into the right half, so that ascending expiry times leave the nodes full.
 fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T, max_items: usize) -> Option<Vec<T>> {
     if items.len() < max_items {
         reserve(items, 1, max_items);
@@ -220,7 +220,7 @@ fn remove(node: &mut Arc<Node>, deadline: Deadline) {
     }
 }
 
-/// Merges an underfull child with a neighbour, if they fit.
+/// Merges an underfull child with a neighbour, if their contents fit in one node.
 fn merge_around(children: &mut Vec<Child>, at: usize) {
     let (len, max_items) = (children[at].node.len(), children[at].node.max_len());
     if len > max_items / 4 {
@@ -259,8 +259,8 @@ enum Remaining {
     More,
 }
 
-/// Frees a subtree from the end, within the budget. A shared inner node is copied and charged to the budget too,
-/// because its other owner may be gone by the time it is dropped.
+/// Frees a subtree from its end until the budget is spent. An inner node that is shared with a clone is copied and also
+/// charged to the budget, because the clone may be dropped first and leave the whole cost to this tree.
 fn drop_subtree(node: &mut Arc<Node>, budget: &mut usize) -> Remaining {
     if let Node::Leaf(expiries) = &**node {
         *budget = budget.saturating_sub(expiries.len());

@@ -24,7 +24,7 @@ use expiry_index::{Deadline, ExpiryIndex};
 
 /// Maximum random picks when looking for an unexpired field.
 const RANDOM_TRIES: usize = 32;
-/// Maximum fields searched linearly if the random picks find only expired ones.
+/// The maximum number of fields that are searched in order when all random picks hit expired fields.
 const RANDOM_WALK: usize = 4096;
 
 /// The latest possible field expiry, as in Redis 7.4: about 2200 years after the epoch.
@@ -134,7 +134,7 @@ impl Hash {
         self.fields.is_empty()
     }
 
-    /// Returns the total heap size. Shared memory counts in each clone.
+    /// Returns the total heap size. Memory shared between clones is counted in full by each clone.
     pub fn heap_bytes(&self) -> usize {
         self.fields.heap_bytes() + self.expiries.heap_bytes()
     }
@@ -274,9 +274,9 @@ impl Hash {
         self.fields.iter()
     }
 
-    /// Visits about `count` fields from `cursor`, including expired ones, and returns the next cursor. 0 starts a walk,
-    /// and a result of 0 ends it. Gives SCAN's guarantee while the hash changes, and visits each field of an unchanging
-    /// clone exactly once.
+    /// Visits about `count` fields from `cursor`, including expired fields, and returns the next cursor. A walk starts
+    /// with cursor 0 and is complete when 0 is returned. If the hash changes during the walk, the guarantees of SCAN
+    /// apply. Otherwise each field is visited exactly once.
     pub fn walk(&self, cursor: u64, count: usize, visit: impl FnMut(&Pair)) -> u64 {
         self.fields.scan(cursor, count, visit)
     }

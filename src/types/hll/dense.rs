@@ -27,7 +27,7 @@ pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     unpack(registers.as_chunks::<3>().0[index / 4])[index % 4]
 }
 
-/// Raises a register to `hit.pattern`, and returns whether it changed.
+/// Sets the register `hit.index` to `hit.pattern` if that value is larger. Returns whether the register changed.
 pub(super) fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
     if get(registers, hit.index) >= hit.pattern {
         return false;

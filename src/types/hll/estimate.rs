@@ -10,7 +10,8 @@ pub(super) type Histogram = [u32; REGISTER_VALUES];
 /// 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-/// The result of `llroundl` for infinity on x86. Register values that no element can produce may lead to it.
+/// The estimate reported when the result is infinite or too large, which equals `llroundl` of infinity on x86. Only
+/// register values that no real element can produce lead to it.
 const NO_ESTIMATE: u64 = 1 << 63;
 
 /// Returns the estimate. Ignores register values above the maximum that an element can produce.

@@ -110,7 +110,8 @@ pub(crate) fn validate(value: &[u8]) -> Result<Encoding, Error> {
 /// Adds an element, and returns whether a register changed. The value becomes dense if the sparse encoding, including
 /// the header, would exceed `sparse_max_bytes` (`hll-sparse-max-bytes`).
 ///
-/// The caller must call [`invalidate_cache`] once after a command's elements, even if it created the value without any.
+/// The caller must call [`invalidate_cache`] once after adding all elements of a command, even if the command only
+/// created an empty value.
 pub(crate) fn add(value: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, Error> {
     let hit = RegisterUpdate::of(element);
     match validate(value)? {
@@ -246,8 +247,8 @@ impl Union {
 
 /// Number of elements in the self-test, small enough not to block a shard for long.
 const TEST_ELEMENTS: u64 = 10_000;
-/// The self-test's sparse size limit, which equals the default. A sparse insertion takes linear time, so without a
-/// limit the test would take most of a second.
+/// The size limit of the sparse encoding during PFSELFTEST, equal to the default of `hll-sparse-max-bytes`. A sparse
+/// insertion takes linear time, so without a limit the test would take almost a second.
 const TEST_SPARSE_BYTES: usize = 3000;
 /// Maximum deviation of an estimate in the self-test, in standard errors.
 const TEST_ERRORS: f64 = 6.0;
@@ -283,7 +284,7 @@ pub(crate) fn self_test(seed: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// The register that an element maps to, and the value that it raises the register to.
+/// The effect of adding one element: the index of its register, and the minimum value that the register must then have.
 #[derive(Clone, Copy, Debug)]
 struct RegisterUpdate {
     index: usize,

@@ -20,12 +20,13 @@ const VALUE: u8 = 0x80;
 const MAX_SHORT_ZERO: usize = 64;
 const MAX_VALUE: u8 = 32;
 const MAX_VALUE_RUN: usize = 4;
-/// Maximum bytes that raising a register turns one opcode into: two long zero runs with a value between them.
+/// The maximum size in bytes of the opcodes that replace one opcode when a register is increased: two long zero runs
+/// with a value between them.
 const MAX_SPLIT: usize = 5;
-/// Number of opcodes checked for joining after a register is raised.
+/// The number of opcodes that are checked for merging with their successor after a register is increased.
 const JOIN_WINDOW: usize = 5;
 /// The distance in bytes between the two positions that a [`SearchHint`] remembers. A search re-reads at most twice
-/// this.
+/// this many bytes.
 const MARK_DISTANCE: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,9 +187,11 @@ struct Mark {
 
 const START: Mark = Mark { at: HEADER_BYTES, first: 0 };
 
-/// A cache that lets searches for registers in ascending order resume instead of starting over. It holds two positions
-/// shortly before the last register searched for. They stay valid when that register is raised, because raising changes
-/// nothing before the preceding opcode, and neither position is after that opcode.
+/// Two remembered positions in a sparse value, so that searches for registers in ascending order need not restart from
+/// the beginning.
+///
+/// Both positions are at or before the opcode that precedes the last register found. Increasing that register changes
+/// no earlier byte, so the positions stay valid.
 pub(super) struct SearchHint {
     older: Mark,
     newer: Mark,
@@ -230,9 +233,9 @@ impl SearchHint {
     }
 }
 
-/// Raises a register, and returns whether it changed. Converts to dense if the sparse encoding cannot represent the
-/// value or would exceed `sparse_max_bytes`. `hint` must be new, or from earlier calls for lower registers of the same
-/// value.
+/// Sets a register to `hit.pattern` if that is larger, and returns whether the register changed. Converts the value to
+/// the dense encoding if the sparse encoding cannot hold the new register or would exceed `sparse_max_bytes`. `hint`
+/// must be new, or come from earlier calls for lower registers of the same value.
 pub(super) fn raise(
     value: &mut Vec<u8>,
     hit: RegisterUpdate,
@@ -302,7 +305,7 @@ fn join(value: &mut Vec<u8>, mut at: usize) {
     }
 }
 
-/// Returns one opcode equivalent to `here` and the following opcode, if there is one.
+/// Returns a single opcode that combines `here` with the following opcode, or `None` if they cannot be combined.
 fn joined(value: &[u8], here: Opcode, at: usize) -> Option<Opcode> {
     let Opcode::Value { value: level, run } = here else { return None };
     match Opcode::at(value, at + 1) {

@@ -18,15 +18,15 @@ const HEADER_BYTES: usize = 2;
 /// Maximum size of a compact list. Every change rewrites all of it, so a larger one is stored as a [`super::List`].
 pub(crate) const MAX_BYTES: usize = if cfg!(test) { 100 } else { 2048 };
 
-/// Packed size at which a large list may become compact again. Half the maximum, so that a list near the limit does not
-/// flip back and forth.
+/// A large list may return to the compact encoding when its elements take at most this many bytes. The value is half of
+/// `MAX_BYTES`, so that a list near the limit is not converted repeatedly.
 pub(crate) const RECOMPACT_BYTES: usize = MAX_BYTES / 2;
 
 /// An empty list.
 pub(crate) const EMPTY: [u8; HEADER_BYTES] = [0; HEADER_BYTES];
 
-/// Returns whether the list can stay compact after adding `added` elements of `text_bytes` in total. Requires that
-/// Redis would also keep it as a listpack.
+/// Returns whether the list can stay compact after adding `added` elements whose lengths sum to `text_bytes`. A list
+/// stays compact only if Redis would also keep it as a listpack.
 pub(crate) fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize) -> bool {
     // Encoding adds at most 5 bytes per element.
     let max_bytes = compact.len() + text_bytes + 5 * added;
@@ -34,7 +34,8 @@ pub(crate) fn fits(compact: &[u8], limit: Limit, text_bytes: usize, added: usize
     if max_bytes > MAX_BYTES || count > usize::from(u16::MAX) {
         return false;
     }
-    // A listpack is at most twice as large, and that bound usually avoids scanning the elements.
+    // A Redis listpack is at most twice the size of the compact list. Checking that upper bound first usually avoids
+    // scanning the elements.
     let bound = (2 * compact.len() + text_bytes) as u64 + LISTPACK_FRAME_BYTES;
     !limit.is_exceeded(bound, count as u64)
         || !limit.is_exceeded(listpack_bytes(compact) + text_bytes as u64, count as u64)
@@ -128,7 +129,7 @@ pub(super) fn set_len(out: &mut [u8], count: usize) {
     out[..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
-/// Pushes the elements in order, so that the last one ends up outermost.
+/// Pushes the elements onto `side` one by one, like LPUSH or RPUSH, and writes the new list to `out`.
 pub(crate) fn push<'a, T>(compact: &[u8], side: Side, texts: T, out: &mut Vec<u8>)
 where
     T: IntoIterator<Item = &'a [u8], IntoIter: DoubleEndedIterator>,

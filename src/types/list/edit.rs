@@ -12,7 +12,7 @@ use crate::types::lz4::{Lz4, Packing};
 use crate::types::packed::Item;
 use crate::types::scratch::{Scratch, with_scratch};
 
-/// A node of at most this size is joined with a neighbour, if the result leaves spare room.
+/// A node of at most this many bytes is merged with a neighbour, if the result is at most `MAX_JOINED_BYTES`.
 const SMALL_NODE_BYTES: usize = NODE_BYTES / 4;
 const MAX_JOINED_BYTES: usize = NODE_BYTES * 3 / 4;
 
@@ -45,7 +45,7 @@ impl TrimmedNodes {
     }
 }
 
-/// One of the three parts of a list.
+/// A part of a large list: the buffer at either end, or the tree of nodes in the middle.
 #[derive(Clone, Copy)]
 enum Part {
     End(Side),
@@ -101,8 +101,8 @@ impl List {
         })
     }
 
-    /// Removes elements equal to `scratch.needle` from the run that contains `index`. Returns the number removed, and
-    /// the number of elements from `side` that need no further search.
+    /// Removes elements equal to `scratch.needle` from the node or end buffer that contains `index`. Returns the number
+    /// of elements removed, and how many elements from `side` the next search can skip.
     fn remove_around(&mut self, index: u64, item: Item<'_>, side: Side, max: u64, scratch: &mut Scratch) -> (u64, u64) {
         let Scratch { raw, built, needle, starts, lz4 } = scratch;
         let max_here = usize::try_from(max).unwrap_or(usize::MAX);
@@ -161,7 +161,7 @@ impl List {
         self.middle.split_off(in_middle - beyond_end)
     }
 
-    /// Splits a node so that the given element of the middle part starts a node.
+    /// Splits a node if necessary, so that the element at index `element` of the middle tree is the first in its node.
     fn split_node_at(&mut self, element: u64) {
         match self.middle.find(CountBy::Element, element) {
             Some((_, offset)) if offset > 0 => {}
@@ -230,7 +230,8 @@ impl List {
     }
 }
 
-/// Replaces a node with an edited run, which becomes zero to three nodes.
+/// Replaces the node at `at` with the edited elements in `run`. Depending on their size, this results in zero to three
+/// nodes.
 fn replace_node(
     nodes: &mut Vec<Node>,
     at: usize,
@@ -255,8 +256,8 @@ fn replace_node(
     }
 }
 
-/// Joins a small run, which replaces the node at `at`, with a neighbour. Returns `false` if neither neighbour is small
-/// enough.
+/// Merges `run`, the edited elements of the node at `at`, into a neighbouring node. Returns `false` if neither
+/// neighbour is small enough.
 fn join(
     nodes: &mut Vec<Node>,
     at: usize,

@@ -12,7 +12,7 @@ use crate::types::packed::Item;
 /// Overhead of a listpack: a 6-byte header and a 1-byte terminator.
 pub(crate) const LISTPACK_FRAME_BYTES: u64 = 7;
 
-/// The size limits for the directive values -1 to -5.
+/// The listpack size limits in bytes that `list-max-listpack-size` values -1 to -5 select.
 const SIZE_LIMITS: [u64; 5] = [4096, 8192, 16384, 32768, 65536];
 
 /// Maximum listpack size when the limit is an element count.

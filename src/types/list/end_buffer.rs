@@ -17,7 +17,7 @@ const MIN_CAPACITY: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(super) struct End {
     buffer: Vec<u8>,
-    /// Offset of the run in the buffer.
+    /// The offset in `buffer` of the first element.
     start: usize,
     tally: Tally,
     starts: Vec<u16>,
@@ -45,7 +45,7 @@ impl End {
         self.tally.count == 0
     }
 
-    /// Returns whether `bytes` more bytes fit in the run.
+    /// Returns whether the end buffer can take `bytes` more bytes of encoded elements.
     #[inline]
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.buffer.len() - self.start + bytes <= NODE_BYTES
@@ -55,7 +55,7 @@ impl End {
         allocated_bytes(self.buffer.capacity()) + allocated_bytes(self.starts.capacity() * size_of::<u16>())
     }
 
-    /// Reallocates buffers that are on sparse pages. Returns the bytes moved.
+    /// Reallocates buffers that are on mostly empty allocator pages. Returns the number of bytes moved.
     pub(super) fn relocate(&mut self) -> usize {
         memory::relocate(&mut self.buffer) + memory::relocate(&mut self.starts)
     }
@@ -96,8 +96,8 @@ impl End {
     #[cold]
     fn make_room_at_back(&mut self, bytes: usize) {
         let live = self.buffer.len() - self.start;
-        // Moving the run to the start of the buffer takes amortised constant time, because at least as many bytes have
-        // been popped as are moved.
+        // Moving the elements to the start of the buffer takes amortised constant time, because it happens only after
+        // at least as many bytes have been popped.
         if self.start >= live {
             self.move_to_start(live);
         }
@@ -143,7 +143,8 @@ impl End {
         let (old_start, old_end) = (self.start, self.buffer.len());
         let needed = old_end - old_start + bytes;
         let end = (2 * needed).clamp(MIN_CAPACITY, NODE_BYTES).max(needed);
-        // The element is first encoded after the end of the run.
+        // Leave room after the last element, because `push_front` encodes the new element there before copying it to
+        // the front.
         if self.buffer.capacity() < end + bytes {
             self.buffer.reserve_exact(end + bytes - old_end);
         }

@@ -36,9 +36,9 @@ use crate::types::lz4::{CompressionBackoff, Lz4, Packing};
 use crate::types::packed::{self, Item};
 use crate::types::scratch::{Scratch, with_scratch};
 
-/// The number of nodes at each end that stay uncompressed as the list grows (`list-compress-depth`). Nodes between them
-/// are compressed if that saves memory. A compressed node that gets near an end again stays compressed until it becomes
-/// the end buffer or is edited.
+/// The number of nodes at each end of a list that stay uncompressed (`list-compress-depth`). The nodes in between are
+/// compressed if that saves memory. When pops bring a compressed node near an end, it stays compressed until it is
+/// edited or loaded into the end buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompressDepth {
     /// All nodes stay uncompressed.
@@ -49,8 +49,9 @@ pub enum CompressDepth {
 }
 
 impl CompressDepth {
-    /// A depth suited to caches: 32 KiB at each end stay fast, and the middle of a long list is cold. It must be at
-    /// least two nodes, or pushing and popping around a node boundary would compress and decompress repeatedly.
+    /// A setting for caches: 32 KiB at each end stay uncompressed, and the rarely read middle of a long list is
+    /// compressed. The depth must be at least two nodes. Otherwise, pushing and popping at a node boundary would
+    /// compress and decompress the same node repeatedly.
     pub const COLD_MIDDLE: CompressDepth = CompressDepth::Nodes(16);
 
     /// Converts the value of `list-compress-depth`, where 0 disables compression.
@@ -59,8 +60,8 @@ impl CompressDepth {
     }
 }
 
-/// Maximum size of a list that is defragmented. A larger one fills allocator pages by itself, so moving it would be
-/// slow and gain little.
+/// Lists larger than this many bytes are not defragmented. Such a list fills whole allocator pages, so moving it would
+/// be slow and gain little.
 const MAX_RELOCATED_BYTES: usize = 128 << 10;
 
 /// A large list.
@@ -113,7 +114,8 @@ impl List {
         self.front.heap_bytes() + self.back.heap_bytes() + self.middle.heap_bytes() as usize
     }
 
-    /// Reallocates the parts that are on sparse pages, unless the list is very large. Returns the bytes moved.
+    /// Reallocates the parts of the list that are on mostly empty allocator pages, unless the list is very large.
+    /// Returns the number of bytes moved.
     pub fn relocate(&mut self) -> usize {
         if self.heap_bytes() > MAX_RELOCATED_BYTES {
             return 0;
@@ -157,7 +159,8 @@ impl List {
         self.encoding
     }
 
-    /// Updates the reported encoding. Call it before adding or replacing elements, with their total length and count.
+    /// Updates the encoding that OBJECT ENCODING reports. Call it before adding or replacing elements, with the total
+    /// length and the number of the new elements.
     #[inline]
     pub fn before_growing(&mut self, limit: Limit, text_bytes: u64, count: u64) {
         if self.encoding == Encoding::Listpack
@@ -167,7 +170,7 @@ impl List {
         }
     }
 
-    /// Updates the reported encoding. Call it after removing or replacing elements.
+    /// Updates the encoding that OBJECT ENCODING reports. Call it after removing or replacing elements.
     #[inline]
     pub fn after_shrinking(&mut self, limit: Limit) {
         if self.encoding == Encoding::Quicklist && limit.is_within_half(self.listpack_bytes(), self.len()) {
@@ -219,8 +222,8 @@ impl List {
         }
     }
 
-    /// Seals the end buffer into a node to make room for `item`. An oversized item is pushed as its own node. Returns
-    /// whether the caller must still push the item.
+    /// Makes room for `item` by moving the end buffer's elements into a new node. An item that is too large for the
+    /// buffer is pushed as a node of its own. Returns whether the caller must still push the item.
     #[cold]
     fn make_room(&mut self, side: Side, item: Item<'_>) -> bool {
         with_scratch(|scratch| {
@@ -245,7 +248,8 @@ impl List {
         *self.end(side) = end;
     }
 
-    /// Adds a node at one end of the middle part, and compresses the node that this pushes past the compression depth.
+    /// Adds a node at one end of the middle tree. If an older node is now farther from that end than the compression
+    /// depth, that node is compressed.
     fn push_node(&mut self, side: Side, run: &[u8], tally: Tally, lz4: &mut Lz4) {
         let depth = match self.compress_depth {
             CompressDepth::All => None,
@@ -254,7 +258,7 @@ impl List {
         };
         let nodes = self.middle.sum().nodes;
         self.middle.push(side, Node::new(run, tally, Packing::Plain, lz4));
-        // The node must also be at least `depth` from the other end.
+        // Compress a node only if it is also at least `depth` nodes away from the opposite end.
         let Some(depth) = depth.filter(|depth| nodes >= 2 * depth) else { return };
         if self.compression_backoff.next() == Packing::Plain {
             return;
@@ -330,8 +334,8 @@ impl List {
         with_scratch(|scratch| run::get(node.run(&mut scratch.raw), offset as usize).map(take))
     }
 
-    /// Visits the list's packed runs, each with the index of its first element. Starts from `side`, at the run that
-    /// contains the element `skip` positions from that side.
+    /// Calls `visit` with the packed elements of each node or end buffer, and with the index of the first of these
+    /// elements. Starts from `side`, and omits the nodes that lie entirely within the first `skip` elements.
     pub fn runs<F>(&self, side: Side, skip: u64, mut visit: F) -> ControlFlow<()>
     where
         F: FnMut(&[u8], u64) -> ControlFlow<()>,
@@ -454,7 +458,8 @@ fn encode_needle(needle: &mut Vec<u8>, text: &[u8]) {
     packed::push(needle, text);
 }
 
-/// Returns how many of the `skip` skipped elements fall within this run.
+/// Returns how many elements to skip in a node of `count` elements starting at index `first`, when a traversal from
+/// `side` skips `skip` elements of the whole list.
 fn skip_in_run(side: Side, skip: u64, len: u64, first: u64, count: u64) -> usize {
     let passed = match side {
         Side::Front => first,

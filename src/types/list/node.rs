@@ -70,7 +70,8 @@ impl Node {
         self.run_bytes() > NODE_BYTES
     }
 
-    /// Reallocates the data if it is unshared and on a sparse page. Returns the bytes moved.
+    /// Reallocates the node's data if no clone shares it and it is on a mostly empty allocator page. Returns the number
+    /// of bytes moved.
     pub(super) fn relocate(&mut self) -> usize {
         if !self.data.first().is_some_and(is_sparse) || Arc::get_mut(&mut self.data).is_none() {
             return 0;
@@ -91,7 +92,7 @@ impl Node {
     }
 }
 
-/// Totals over any number of nodes.
+/// The summed counts and sizes of a group of list nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub elements: u64,

@@ -18,7 +18,7 @@ pub enum Side {
     Back,
 }
 
-/// The element count and listpack overhead of a run.
+/// The number of elements in a packed run, and the extra bytes that they would need in a Redis listpack.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub count: u32,
@@ -82,7 +82,7 @@ impl SubAssign for Tally {
 
 /// Returns the size of the element at offset `at` without decoding it, or `None` at the end of the run.
 ///
-/// Scanning a run is a chain of dependent loads, so this function is on the critical path.
+/// This function limits the speed of a scan, because each offset depends on the size of the previous element.
 #[inline]
 fn width_at(run: &[u8], at: usize) -> Option<usize> {
     const LONG_STRING: usize = 254;
@@ -114,7 +114,8 @@ pub(super) fn offset_of(run: &[u8], index: usize) -> usize {
 /// An encoded element to search for.
 struct Needle<'a> {
     encoded: &'a [u8],
-    /// The last eight bytes, zero-padded. One comparison of these rejects most other elements of the same length.
+    /// The last eight bytes of the encoded element, padded with zeros. Comparing them first rejects most other elements
+    /// of the same length.
     tail: u64,
     tail_mask: u64,
     tail_at: usize,
@@ -230,7 +231,7 @@ pub(super) fn insert(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>
     out.extend_from_slice(&run[at..]);
 }
 
-/// Replaces the element at `index`, which must exist. Returns the old element's tally.
+/// Replaces the element at `index`, which must exist. Returns the [`Tally`] of the replaced element.
 pub(super) fn set(run: &[u8], index: usize, item: Item<'_>, out: &mut Vec<u8>) -> Tally {
     let at = offset_of(run, index);
     let (old, width) = packed::first(&run[at..]).unwrap_or_else(|| panic!("no element {index}"));
@@ -287,7 +288,8 @@ fn count_matches(run: &[u8], needle: &[u8], starts: &mut Vec<u16>) -> usize {
     count
 }
 
-/// Splits a run into pieces of at most `max_bytes`, except for single larger elements. A split into two is about even.
+/// Splits a run into pieces of at most `max_bytes`, and calls `each` for every piece. An element larger than
+/// `max_bytes` forms its own piece. If two pieces suffice, they are about equal in size.
 pub(super) fn pieces<'a>(run: &'a [u8], max_bytes: usize, mut each: impl FnMut(&'a [u8], Tally)) {
     let half = if run.len() <= max_bytes { usize::MAX } else { run.len() / 2 };
     let (mut from, mut at, mut tally) = (0, 0, Tally::default());

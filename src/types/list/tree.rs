@@ -27,7 +27,8 @@ use crate::base::memory;
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 30 };
 /// Capacity of a child array. One edit adds at most two children.
 const CHILDREN_CAPACITY: usize = MAX_CHILDREN + 2;
-/// A branch with at most this many children is joined with a neighbour, if the result leaves spare room.
+/// A branch with at most this many children is merged with a neighbour, if the result has at most
+/// `MAX_JOINED_CHILDREN`.
 const SMALL_CHILDREN: usize = MAX_CHILDREN / 4;
 const MAX_JOINED_CHILDREN: usize = MAX_CHILDREN * 3 / 4;
 
@@ -84,7 +85,8 @@ impl CountBy {
     }
 }
 
-/// Where in the tree an edit happens. Splits at either end leave full branches.
+/// Where in the tree an edit happens. At the front or back, an overfull branch is split unevenly so that the inner part
+/// stays full.
 #[derive(Clone, Copy)]
 enum ChangeSite {
     Front,
@@ -109,13 +111,15 @@ impl Tree {
     /// Returns the heap size of the nodes plus an estimate for the branches.
     pub(super) fn heap_bytes(&self) -> u64 {
         let sum = self.sum();
-        // Assume that branches are two thirds full. If they are not, there are only a few.
+        // Assume that branches are two thirds full. The assumption is only far off when there are few branches, so the
+        // error is small.
         let of_branches =
             allocated_bytes(CHILDREN_CAPACITY * size_of::<Node>()) + size_of::<Children>() + 2 * size_of::<usize>();
         sum.heap_bytes + (sum.nodes * 3 / 2).div_ceil(MAX_CHILDREN as u64) * of_branches as u64
     }
 
-    /// Reallocates the unshared parts that are on sparse pages. Returns the bytes moved.
+    /// Reallocates the parts of the tree that no clone shares and that are on mostly empty allocator pages. Returns the
+    /// number of bytes moved.
     pub(super) fn relocate(&mut self) -> usize {
         self.root.as_mut().map_or(0, Branch::relocate)
     }
@@ -216,8 +220,8 @@ impl Tree {
 
     /// Frees nodes holding about `budget` elements, in no particular order. Returns whether more remain.
     ///
-    /// Afterwards the totals are wrong, so the tree must not be used for anything else. Nodes shared with clones are
-    /// left to those.
+    /// Afterwards the totals are wrong, so the tree must not be used for anything else. Nodes that a clone still uses
+    /// are not freed.
     pub(super) fn drop_some(&mut self, budget: usize) -> bool {
         let mut budget = budget as u64;
         drop(self.root.take_if(|root| drop_subtree(root, &mut budget)));
@@ -402,7 +406,8 @@ fn repair(branches: &mut Vec<Branch>, at: usize, place: ChangeSite) {
     }
 }
 
-/// Splits a branch into the parts before and from `element`, which must start a node.
+/// Splits a branch in two, so that the second part starts at index `element`. That element must be the first in its
+/// node.
 fn cut(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
     if element == 0 {
         return (None, Some(branch));
@@ -491,7 +496,7 @@ fn walk_backwards(branch: &Branch, mut skip: u64, mut end: u64, visit: Visit<'_>
     ControlFlow::Continue(())
 }
 
-/// Frees nodes until the budget is spent. Returns whether the branch is finished.
+/// Frees the branch's nodes until the budget is spent. Returns whether nothing remains to be freed.
 fn drop_subtree(branch: &mut Branch, budget: &mut u64) -> bool {
     if Arc::get_mut(&mut branch.children).is_none() {
         // The branch is shared with a clone, which may release it at the same time. `into_inner` then gives it to

@@ -140,7 +140,8 @@ impl<S: Shape> Block<S> {
         }
     }
 
-    /// Reallocates the block if it is unshared and on a sparse page. Returns the bytes moved.
+    /// Reallocates the block if it has a single owner and is on a mostly empty allocator page. Returns the number of
+    /// bytes moved.
     fn relocate(&mut self) -> usize {
         if !is_sparse(self.head()) || !self.is_unique() {
             return 0;
@@ -186,8 +187,8 @@ impl<S: Shape> Clone for Block<S> {
 impl<S: Shape> Drop for Block<S> {
     #[inline]
     fn drop(&mut self) {
-        // A sole owner stays the sole owner, so it can skip the atomic write. Otherwise, as in `Arc`, this owner's
-        // reads must happen before the last owner frees the block.
+        // A sole owner skips the atomic decrement, because no other thread can clone the block. With several owners,
+        // the ordering is that of `Arc`: this owner's reads must happen before the last owner frees the block.
         if !self.is_unique() {
             if self.head().fetch_sub(1, Ordering::Release) & MAX_OWNERS != 1 {
                 return;
@@ -205,6 +206,8 @@ struct Writer {
 }
 
 impl Writer {
+    /// Advances the cursor by `bytes` without writing.
+    ///
     /// # Safety
     /// The block has at least `bytes` more bytes.
     unsafe fn skip(&mut self, bytes: usize) {
@@ -212,6 +215,8 @@ impl Writer {
         self.at = unsafe { self.at.add(bytes) };
     }
 
+    /// Writes `bytes` and advances the cursor.
+    ///
     /// # Safety
     /// The block has room for `bytes` and does not overlap them.
     unsafe fn put(&mut self, bytes: &[u8]) {
@@ -222,6 +227,8 @@ impl Writer {
         }
     }
 
+    /// Writes the length of `bytes` as a varint, followed by `bytes`.
+    ///
     /// # Safety
     /// The block has room for the length and `bytes`, and does not overlap them.
     unsafe fn put_with_length(&mut self, bytes: &[u8]) {
@@ -270,7 +277,7 @@ unsafe fn read_long_length(mut at: *const u8) -> (usize, *const u8) {
     }
 }
 
-/// Returns the size of `bytes` bytes including their length prefix.
+/// Returns the encoded size of a string of length `bytes`, including its length prefix.
 #[inline]
 fn prefixed_size(bytes: usize) -> usize {
     bytes + (bytes.max(1).ilog2() as usize) / 7 + 1
@@ -428,7 +435,8 @@ impl Pair {
 macro_rules! element {
     ($kind:ident, $name:ident) => {
         impl $kind {
-            /// Reallocates the element if it is unshared and on a sparse page. Returns the bytes moved.
+            /// Reallocates the element if it has a single owner and is on a mostly empty allocator page. Returns the
+            /// number of bytes moved.
             pub fn relocate(&mut self) -> usize {
                 self.0.relocate()
             }

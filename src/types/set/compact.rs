@@ -27,11 +27,11 @@ const MAX_LISTPACK_LEN: usize = u16::MAX as usize;
 /// The size limits of compact sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// `set-max-intset-entries`
+    /// The maximum number of members in an intset (`set-max-intset-entries`).
     pub intset_entries: usize,
-    /// `set-max-listpack-entries`
+    /// The maximum number of members in a listpack (`set-max-listpack-entries`).
     pub listpack_entries: usize,
-    /// `set-max-listpack-value`, in bytes
+    /// The maximum length in bytes of a listpack member (`set-max-listpack-value`).
     pub listpack_value: usize,
 }
 
@@ -248,7 +248,7 @@ fn widened(set: &[u8], width: u8) -> Vec<u8> {
     wide
 }
 
-/// Returns the length of the longest integer's text, which belongs to the minimum or the maximum.
+/// Returns the longest decimal length of any integer in an intset. Only the minimum and the maximum need to be checked.
 fn longest_text(set: &[u8]) -> usize {
     let Some(last) = len(set).checked_sub(1) else { return 0 };
     [0, last].map(|index| Item::Int(integer(set, index)).text_len()).into_iter().max().unwrap_or(0)

@@ -8,7 +8,7 @@ use super::Set;
 use crate::types::dict::hash;
 use crate::types::hash::{Expired, is_live};
 
-/// Maximum random picks before falling back to a linear scan of the live members.
+/// The maximum number of random picks when looking for an unexpired member. After that, the set is scanned in order.
 const RANDOM_TRIES: usize = 256;
 
 impl Set {

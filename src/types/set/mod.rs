@@ -80,8 +80,8 @@ impl Set {
         self.members.iter().map(Member::name)
     }
 
-    /// Visits about `count` members from `cursor` with SCAN's guarantee, and returns the next cursor. 0 starts a scan,
-    /// and a result of 0 ends it.
+    /// Visits about `count` members from `cursor` with the guarantees of SCAN, and returns the next cursor. A scan
+    /// starts with cursor 0 and is complete when 0 is returned.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8])) -> u64 {
         self.members.scan(cursor, count, |member| visit(member.name()))
     }
@@ -101,7 +101,8 @@ impl Set {
     /// Defragments one segment of members per call. See [`Dict::relocate`].
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         let next = self.members.relocate(position, moves, Member::relocate);
-        // Positions are hash values in both tables, so resuming at the smaller one skips nothing.
+        // The member table and the expiry table both use hash values as positions. Resuming at the smaller of their
+        // next positions therefore skips nothing in either table.
         let next_expiry = self.expiries.as_mut().map_or(0, |expiries| expiries.relocate(position, moves));
         [next, next_expiry].into_iter().filter(|position| *position != 0).min().unwrap_or(0)
     }
@@ -189,7 +190,8 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// Iterates over all members. A full set yields even integers as `Item::Str`, so compare items by their text.
+    /// Iterates over all members. A hash-table set yields every member as `Item::Str`, including numbers, so compare
+    /// items by their text.
     pub(crate) fn iter(self) -> impl Iterator<Item = Item<'a>> {
         let (small, full) = match self {
             Self::Compact(set) => (Some(compact::members(set)), None),
@@ -225,8 +227,8 @@ impl Draft {
         Self::Compact(compact::intset())
     }
 
-    /// Creates the empty set that SADD starts with for `count` members beginning with `first` (`setTypeCreate`). Reuses
-    /// `room`, which must be empty.
+    /// Creates an empty set in the encoding that suits `count` members, of which `first` is the first (Redis's
+    /// `setTypeCreate`). A compact set reuses the buffer `room`, which must be empty.
     pub(crate) fn for_members_in(mut room: Vec<u8>, first: &[u8], count: usize, limits: &Limits) -> Self {
         let is_integer = matches!(Item::of(first), Item::Int(_));
         if is_integer && count <= limits.intset_entries {
@@ -247,8 +249,8 @@ impl Draft {
         }
     }
 
-    /// Prepares for adding `count` members: converts a compact set to a hash table if `count` alone exceeds its limit
-    /// (`setTypeMaybeConvert`).
+    /// Converts a compact set to a hash table if the `count` members about to be added would by themselves exceed the
+    /// entry limit (Redis's `setTypeMaybeConvert`).
     pub(crate) fn prepare_for(&mut self, count: usize, limits: &Limits) {
         if let Self::Compact(set) = self
             && needs_full(set, count, limits)
@@ -283,7 +285,7 @@ impl Draft {
     }
 }
 
-/// Returns whether adding `count` members converts a compact set to a hash table up front, whatever their values.
+/// Returns whether `count` new members would by themselves exceed the entry limit of the set's compact encoding.
 pub(crate) fn needs_full(set: &[u8], count: usize, limits: &Limits) -> bool {
     let max_entries = if compact::is_intset(set) { limits.intset_entries } else { limits.listpack_entries };
     count > max_entries

@@ -54,11 +54,12 @@ const MAX_VARINT: usize = 10;
 struct IdDelta;
 
 impl IdDelta {
-    /// The same millisecond and the next sequence number.
+    /// The code for an ID in the same millisecond as the previous ID, with the next sequence number.
     const NEXT: u8 = 0;
-    /// Codes from 1 to this value mean that many milliseconds later, with sequence number 0.
+    /// A code from 1 to this value is the number of milliseconds since the previous ID. The sequence number is then 0.
     const MAX_LATER: u8 = 60;
-    /// The same millisecond, with the sequence delta in a varint. The delta is 0 in the first entry.
+    /// The code for an ID in the same millisecond as the previous ID. A varint follows with the difference in sequence
+    /// numbers, which is 0 for a block's first entry.
     const SEQ: u8 = 61;
     /// The millisecond delta is in a varint, and the sequence number is 0.
     const MS: u8 = 62;
@@ -69,9 +70,9 @@ impl IdDelta {
 /// Whether an entry stores its own field names. See [`Block::push`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fields {
-    /// Only values, for the block's field names.
+    /// The entry has the same field names as the block's first entry, and stores only its values.
     Same,
-    /// Alternating fields and values.
+    /// The entry stores its own field names, alternating with the values.
     Own,
 }
 
@@ -89,7 +90,7 @@ pub struct BlockMeta {
     live: u32,
     deleted: u32,
     listpack_bytes: u32,
-    /// Number of the block's field names. `fields_end` is the offset at which they end in the run.
+    /// The number of field names stored at the start of the block. `fields_end` is the byte offset after the last name.
     fields: u32,
     fields_end: u32,
     /// Offset of the last entry.
@@ -150,7 +151,8 @@ pub(super) struct Head {
     fields: Fields,
     /// Number of fields.
     count: usize,
-    /// Offset of the entry. `body` is the offset of its items, and `end` that of the next entry.
+    /// The entry's byte offset in the block. `body` is the offset of its fields and values, and `end` is the offset of
+    /// the next entry.
     pub at: usize,
     body: usize,
     pub end: usize,
@@ -271,7 +273,8 @@ impl Block {
         if fields == Fields::Same && count == 1 {
             items.for_each(|item| bytes += push_counted(&mut self.run, item));
         } else {
-            // Reserve one byte for the length, which usually suffices. Otherwise the items are shifted.
+            // Reserve one byte for the body length, which usually suffices. If the length needs more bytes, the body is
+            // shifted afterwards.
             let at = self.run.len();
             self.run.push(0);
             items.for_each(|item| bytes += push_counted(&mut self.run, item));
@@ -303,7 +306,8 @@ impl Block {
         (block_meta.live, block_meta.deleted) = (live, deleted);
     }
 
-    /// Reserves capacity, growing by only half because the stream may stay small.
+    /// Reserves room for `more` bytes. The capacity grows by 50% instead of doubling, because the stream may stay
+    /// small.
     #[inline]
     fn reserve(&mut self, more: usize) {
         let needed = self.run.len() + more;
@@ -313,14 +317,15 @@ impl Block {
         }
     }
 
-    /// Returns the offset of the first entry and the ID that its delta is relative to.
+    /// Returns the offset of the first entry, and the base ID needed to decode that entry's ID.
     #[inline]
     pub(super) fn start(&self) -> (usize, Id) {
         (self.fields_end as usize, self.first)
     }
 
     /// Decodes the head of the entry at offset `at`, whose predecessor has the ID `before`. Returns `None` at the end.
-    // Block scans loop over this and mostly use only part of the result. Inlining avoids computing the rest.
+    // Loops that scan a block mostly use only part of the returned `Head`. Inlining lets the compiler omit the unused
+    // parts.
     #[inline(always)]
     pub(super) fn head(&self, at: usize, before: Id) -> Option<Head> {
         let &tag = self.run.get(at)?;

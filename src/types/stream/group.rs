@@ -74,7 +74,8 @@ pub struct Group {
     name: Box<[u8]>,
     /// ID of the last entry delivered to any consumer.
     pub last_id: Id,
-    /// Number of entries ever added to the stream up to `last_id`, or `None` if unknown.
+    /// The group's read counter: the number of entries ever added to the stream up to and including `last_id`, or
+    /// `None` if unknown.
     pub entries_read: Option<i64>,
     pending: IdMap<Pending>,
     /// Consumers, indexed by number.
@@ -94,8 +95,9 @@ impl Group {
         &self.name
     }
 
-    /// Returns the number of entries not yet delivered, or `None` if unknown. Follows Redis 8.8, except that it ignores
-    /// a counter that XGROUP or XSETID has set beyond the end of the stream.
+    /// Returns the number of entries not yet delivered to the group, or `None` if unknown. The result matches Redis
+    /// 8.8, except that `entries_read` is ignored if XGROUP or XSETID has made it exceed the number of entries ever
+    /// added.
     pub fn lag(&self, log: &Log) -> Option<i64> {
         if log.entries_added() == 0 || log.is_empty() {
             return Some(0);
@@ -152,11 +154,13 @@ impl Group {
         Some(ConsumerId(number))
     }
 
-    /// Deletes a consumer and its pending entries. Returns their number, or `None` if there is no such consumer.
+    /// Deletes a consumer and its pending entries. Returns how many entries were pending, or `None` if there is no such
+    /// consumer.
     ///
-    /// Takes time proportional to the consumer's or the group's pending entries, whichever is cheaper.
+    /// The entries are removed either one by one or in a single scan of the group's pending entries, whichever is
+    /// cheaper.
     pub fn delete_consumer(&mut self, name: &[u8]) -> Option<usize> {
-        /// Approximate cost of removing a single entry, relative to scanning past one.
+        /// Removing one pending entry by ID costs about as much as scanning this many entries.
         const REMOVAL_COST: usize = 8;
         let number = self.by_name.remove(self.name_place(name).ok()?)?;
         self.vacant.push(number);
@@ -236,7 +240,8 @@ impl Group {
         }
     }
 
-    /// Records a first delivery by XREADGROUP. After XGROUP SETID, this resets an existing pending entry.
+    /// Records that XREADGROUP delivered the entry as a new message. If the entry is already pending, which can happen
+    /// after XGROUP SETID, its owner, delivery time and delivery count are reset.
     #[inline]
     pub fn deliver(&mut self, id: Id, owner: ConsumerId, now_ms: i64) {
         self.set_pending(id, Pending { delivered_ms: now_ms, owner, deliveries: 1 });
@@ -281,7 +286,8 @@ impl Group {
         self.consumer_mut(owner).is_some_and(|consumer| consumer.pending.insert(id, ()).is_none())
     }
 
-    /// Frees about `budget` pending entries and consumers, and returns how many. The group is unusable afterwards.
+    /// Frees about `budget` pending entries and consumers, and returns the number freed. The group is unusable
+    /// afterwards.
     pub fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = self.pending.drop_some(budget);
         while freed < budget
@@ -329,9 +335,9 @@ impl Group {
     }
 }
 
-/// Returns how many entries were ever added up to and including `id`, if that can be determined. It can for the last
-/// ID, and for IDs up to the first entry unless entries were deleted in between. Equivalent to Redis's
-/// `streamEstimateDistanceFromFirstEverEntry`.
+/// Returns how many entries were ever added up to and including `id`, or `None` if that is unknown. The number is known
+/// for the stream's last ID. It is also known for IDs up to the first entry, if no later entry was deleted. Equivalent
+/// to Redis's `streamEstimateDistanceFromFirstEverEntry`.
 pub(crate) fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
     let added = log.entries_added() as i64;
     if log.entries_added() == 0 {

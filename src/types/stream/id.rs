@@ -138,10 +138,10 @@ impl fmt::Debug for Id {
 /// Why a range bound is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BoundError {
-    /// "Invalid stream ID specified as stream command argument".
+    /// The text is not a stream ID. The error reply is "Invalid stream ID specified as stream command argument".
     InvalidId,
-    /// There is no ID beyond the excluded one: "invalid start ID for the interval" or "invalid end ID for the
-    /// interval".
+    /// The bound excludes the maximum ID as a start, or the minimum ID as an end. The error reply is "invalid start ID
+    /// for the interval" or "invalid end ID for the interval".
     Empty,
 }
 

@@ -56,7 +56,7 @@ impl<V> Leaf<V> {
 
 impl<V: Clone> Clone for Leaf<V> {
     fn clone(&self) -> Self {
-        // Use a power of two, as pushing does, so that the capacity never grows beyond the maximum leaf length.
+        // Round the capacity up to a power of two, so that later doubling by `push` never exceeds `MAX_LEAF_LEN`.
         let mut copy = Self::with_capacity(self.ids.len().next_power_of_two().min(MAX_LEAF_LEN));
         copy.ids.extend_from_slice(&self.ids);
         copy.values.extend_from_slice(&self.values);
@@ -293,7 +293,7 @@ impl<V: Clone> IdMap<V> {
         }
     }
 
-    /// Keeps only the entries that satisfy `keep`. Leaves that lose nothing are not written to.
+    /// Keeps only the entries that satisfy `keep`. A leaf whose entries are all kept is not copied for filtering.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(Id, &V) -> bool) {
         let mut kept = Self::default();
         for mut top in std::mem::take(&mut self.leaves) {
@@ -322,7 +322,7 @@ impl<V: Clone> IdMap<V> {
         Range { map: self, position: self.ceiling(start), end }
     }
 
-    /// Frees about `budget` values, and returns how many.
+    /// Frees about `budget` values, and returns the number freed.
     pub(super) fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = 0;
         while freed < budget

@@ -28,7 +28,8 @@ pub struct Range<'a> {
     before: Id,
     start: Id,
     end: Id,
-    /// Whether the next entry is the log's first live one, whose ID cannot be derived from `before`.
+    /// Whether the next entry is the stream's first undeleted entry. Its predecessor's ID is unknown, so its ID is
+    /// taken from `Log::first_id` instead of being decoded.
     at_first: bool,
 }
 
@@ -62,7 +63,8 @@ impl Range<'_> {
         }
     }
 
-    /// Moves to the next entry, leaving its block as the current one.
+    /// Advances to the next entry in the range and returns its head. Afterwards `current` is the block that contains
+    /// the entry.
     #[inline]
     fn advance(&mut self) -> Option<Head> {
         loop {
@@ -97,8 +99,8 @@ impl Entries for Range<'_> {
     }
 }
 
-/// The iterator returned by [`Log::range_reversed`]. Entries can only be decoded forwards, so when it needs any entry
-/// of a block other than the last, it scans the block once and records the offsets.
+/// The iterator returned by [`Log::range_reversed`]. Entries can only be decoded forwards. A block's last entry is read
+/// directly; for the earlier entries, the iterator scans the block once and records their offsets.
 pub struct RangeReversed<'a> {
     log: &'a Log,
     /// The next block to be read.
@@ -113,7 +115,8 @@ pub struct RangeReversed<'a> {
 }
 
 impl RangeReversed<'_> {
-    /// Moves to the next entry, leaving its block as the current one.
+    /// Moves back to the previous entry in the range and returns its head. Afterwards `block` is the block that
+    /// contains the entry.
     fn advance(&mut self) -> Option<Head> {
         loop {
             if let Some(block) = self.block.as_ref().filter(|_| self.has_unscanned_entries) {

@@ -8,8 +8,8 @@ use crate::types::packed::Item;
 /// Size of an empty listpack: its header and terminator.
 pub(super) const EMPTY_BYTES: usize = 7;
 
-/// The element sizes from which the back-length takes 2, 3, 4 and 5 bytes. As in Redis, all but the first are one lower
-/// than necessary.
+/// The smallest element sizes for which the listpack back-length field takes 2, 3, 4 and 5 bytes. The values are copied
+/// from Redis, where the last three are one lower than the encoding requires.
 const BACK_LENGTH_THRESHOLDS: [usize; 4] = [128, 16_383, 2_097_151, 268_435_455];
 
 #[inline]

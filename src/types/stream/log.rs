@@ -26,10 +26,12 @@ use crate::types::lz4::{CompressionBackoff, Packing};
 use crate::types::packed::Item;
 use crate::types::scratch::with_scratch;
 
-/// Number of sealed blocks before the tail that stay uncompressed, because clients that follow the stream read there.
+/// The number of most recent full blocks that stay uncompressed, because clients that read new entries mostly access
+/// these blocks.
 const PLAIN_BLOCKS: usize = if cfg!(test) { 2 } else { 16 };
 
-/// Upper limit on a new block's initial capacity, which is otherwise the size of the previous block.
+/// The maximum initial capacity of a new block, in bytes. Below this limit, a new block starts with about the size of
+/// the previous block.
 const MAX_INITIAL_BLOCK_BYTES: usize = 4096;
 
 /// Maximum elements per entry: more than any real entry needs, and few enough that block lengths cannot overflow.
@@ -86,8 +88,8 @@ pub struct Log {
     /// Heap size of the sealed blocks.
     sealed_bytes: usize,
     compression_backoff: CompressionBackoff,
-    /// First ID of the block most recently decompressed for a change. It is recompressed when another one is
-    /// decompressed.
+    /// The first ID of the block that was most recently decompressed for modification. That block is compressed again
+    /// when another block is decompressed.
     last_decompressed: Option<Id>,
 }
 
@@ -245,7 +247,7 @@ impl Log {
         }
     }
 
-    /// Compresses the sealed block that has just dropped out of the last [`PLAIN_BLOCKS`].
+    /// Compresses the newest sealed block that is not among the last [`PLAIN_BLOCKS`].
     fn compress_cold_block(&mut self) {
         if self.sealed.len() <= PLAIN_BLOCKS + 1 || self.compression_backoff.next() == Packing::Plain {
             return;
@@ -278,8 +280,8 @@ impl Log {
         }
     }
 
-    /// Must be called before a block is modified. If it is compressed, recompresses the previously modified block, so
-    /// that at most one stays decompressed.
+    /// Prepares for modifying the block at `place`, and must be called first. If that block is compressed, the
+    /// previously modified block is compressed again, so that at most one modified block stays decompressed.
     fn prepare_block_for_write(&mut self, place: BlockPosition) {
         let BlockPosition::Sealed(position) = place else { return };
         let Some((id, block)) = self.sealed.at(position) else { return };
@@ -340,7 +342,8 @@ impl Log {
         Ok(())
     }
 
-    /// Removes deleted entries above `id` from the tail. Redis keeps them, which leaves its entries out of order.
+    /// Removes deleted entries with IDs above `id` from the last block. Redis keeps such entries, so IDs in its blocks
+    /// can be out of order.
     fn drop_deleted_above(&mut self, id: Id) {
         if let Some(tail) = &mut self.tail
             && tail.last() > id
@@ -411,8 +414,8 @@ impl Log {
         trimmed
     }
 
-    /// Marks entries of the first block as deleted until `keep` is satisfied, and returns how many. `before` is the
-    /// number of entries already trimmed with earlier blocks.
+    /// Marks entries of the first block as deleted until `keep` is satisfied, and returns the number deleted. `before`
+    /// is the number of entries that this trim has already removed as whole blocks.
     fn trim_front(&mut self, place: BlockPosition, keep: Keep, before: u64) -> u64 {
         let mut trimmed = 0;
         if before > 0 {
@@ -430,7 +433,8 @@ impl Log {
             self.length -= 1;
             trimmed += 1;
             if last {
-                // Remove the whole block: the entries in it that MINID would have kept were all deleted earlier.
+                // This was the block's last undeleted entry, so remove the block. Any entries in it that MINID would
+                // have kept were already deleted.
                 self.remove_block(place);
                 self.find_first(None);
                 break;
@@ -552,14 +556,15 @@ impl Log {
         }
     }
 
-    /// Removes the last sealed block. It can become the tail again, and then grows if it has room.
+    /// Removes and returns the last sealed block. The caller may make it the tail again, where it receives new entries
+    /// if it has room.
     fn take_last_sealed(&mut self) -> Option<Sealed> {
         let (_, block) = self.sealed.pop_last()?;
         self.sealed_bytes -= block.heap_bytes();
         Some(block)
     }
 
-    /// Frees about `budget` entries, and returns how many. See [`super::Stream::drop_some`].
+    /// Frees about `budget` entries, and returns the number freed. See [`super::Stream::drop_some`].
     pub(super) fn drop_some(&mut self, budget: usize) -> usize {
         let mut freed = self.tail.take().map_or(0, |tail| tail.live() as usize + 1);
         while freed < budget

@@ -90,7 +90,7 @@ impl Stream {
         self.groups.get(place).map(|group| &**group)
     }
 
-    /// Returns a group for writing. If a clone shares it, its list of leaves is copied first.
+    /// Returns a group for writing. If a clone of the stream shares the group, the group is shallowly copied first.
     pub fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
         self.parts_mut(name).map(|(_, group)| group)
     }
@@ -123,8 +123,9 @@ impl Stream {
         true
     }
 
-    /// Appends the entries and groups of a later part of the same stream, and adopts its counters. Returns `false`
-    /// unless its IDs are above the existing ones and its groups are new.
+    /// Appends the entries and groups of `part`, a later piece of the same stream, and takes over the counters of
+    /// `part`. Returns `false` if the IDs in `part` are not above the existing IDs, or if one of its groups already
+    /// exists.
     #[must_use]
     pub fn append(&mut self, part: &Stream) -> bool {
         let (log, end) = (&mut self.log, &part.log);

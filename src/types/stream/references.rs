@@ -16,12 +16,12 @@ impl Stream {
 }
 
 impl Log {
-    /// Visits the entries up to `end` that a trim may remove, oldest first, without changing anything. `is_removed`
-    /// returns whether an entry counts as removed.
+    /// Calls `is_removed` for each entry up to `end` that a trim may remove, oldest first, without changing the stream.
+    /// `is_removed` returns whether the entry counts as removed.
     ///
-    /// Stops where a trim with DELREF or ACKED stops in Redis 8.2, because a Redis replica must remove the same
-    /// entries. That is after the first block that cannot be removed entirely, or, for an approximate trim, before a
-    /// block that could exceed the limit.
+    /// The visit stops where a trim with DELREF or ACKED stops in Redis 8.2, because a Redis replica must remove the
+    /// same entries. It stops after the first block that cannot be removed entirely. An approximate trim also stops
+    /// before a block that could exceed the limit.
     pub fn select_for_trim(&self, keep: Keep, precision: Precision, end: Id, mut is_removed: impl FnMut(Id) -> bool) {
         let mut selected = 0;
         for block in self.blocks_from(Id::MIN) {

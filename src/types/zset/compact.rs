@@ -34,11 +34,12 @@ impl Limits {
     }
 }
 
-/// The largest magnitude stored as an integer. Beyond it, doubles skip integers and usually encode shorter as strings.
+/// The largest absolute score that is stored as an integer. Above it, doubles cannot represent every integer, and
+/// storing the double's bytes is usually shorter.
 const MAX_WHOLE: f64 = (1u64 << 53) as f64;
 /// The marker byte before a score stored with all eight bytes.
 const FULL: u8 = u8::MAX;
-/// Entries per batch in reverse iteration, which keeps their offsets on the stack.
+/// The number of entry offsets that reverse iteration collects at a time, in an array on the stack.
 const BLOCK: usize = 128;
 
 /// A name and its score.
@@ -202,8 +203,8 @@ pub(crate) enum Update {
     NeedsFull,
 }
 
-/// Sets the score of `name` to what `decide` returns for the current score. `None` or an equal score changes nothing.
-/// Writes the new run to `out` only if something changes.
+/// Calls `decide` with the current score of `name`, and stores the score that it returns. Nothing changes if `decide`
+/// returns `None` or the same score. Writes the new run to `out` only if something changes.
 pub(crate) fn update(
     run: &[u8],
     name: &[u8],
@@ -251,8 +252,8 @@ pub(crate) fn score_range(run: &[u8], min: ScoreBound, max: ScoreBound) -> Range
     range(run, |entry| min.allows_as_min(entry.score), |entry| max.allows_as_max(entry.score))
 }
 
-/// Returns the ranks of the entries between two names. All scores should be equal. If they are not, the result matches
-/// Redis, which checks the first and last entry and then scans upwards.
+/// Returns the range of ranks whose names lie between `min` and `max`. This is meaningful only if all scores are equal.
+/// Otherwise the result matches Redis, which checks the first and last entry and then scans in ascending order.
 pub(crate) fn lex_range(run: &[u8], min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
     if !overlaps_lex_range(run, min, max) {
         return 0..0;

@@ -28,8 +28,8 @@ const LENGTH_AT: usize = 12;
 const LONG: u8 = u8::MAX;
 const NAME_AT: usize = LENGTH_AT + 1;
 const LONG_NAME_AT: usize = NAME_AT + 4;
-/// The count above which cloning aborts. It leaves enough headroom that concurrent clones cannot wrap it before the
-/// abort.
+/// Cloning aborts the process if the reference count exceeds this value. The gap to `u32::MAX` ensures that concurrent
+/// clones cannot overflow the count before the abort.
 const MAX_COUNT: u32 = i32::MAX as u32;
 
 /// An owning, reference-counted handle to an element. The pointer's high bits hold the dictionary's tag.
@@ -189,6 +189,8 @@ impl Element for Scored {
 }
 
 impl<'a> ElementRef<'a> {
+    /// Creates a reference from an element's address.
+    ///
     /// # Safety
     /// `at` comes from [`ElementRef::raw`], and a `Scored` of that allocation stays alive for `'a` without being
     /// borrowed mutably.
@@ -226,7 +228,7 @@ impl<'a> ElementRef<'a> {
     /// Returns a new owning handle to the element.
     #[inline]
     pub fn to_owner(self) -> Scored {
-        // The temporary handle holds no count of its own, so it must not be dropped.
+        // The temporary handle has not incremented the reference count, so it must not be dropped.
         Scored::clone(&std::mem::ManuallyDrop::new(Scored(self.at)))
     }
 }

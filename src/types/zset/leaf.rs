@@ -25,8 +25,8 @@ use crate::base::prefetch;
 /// The possible leaf capacities in elements. With a 40-byte header, they fill allocations of 64, 128, 256, 512, 640,
 /// 768, 896 and 1024 bytes.
 const CAPACITIES: [usize; 8] = [3, 11, 27, 59, 75, 91, 107, MAX_LEN];
-/// Maximum elements per leaf. Larger leaves would gain nothing: a search ends in one leaf, and a write moves half of
-/// it.
+/// The maximum number of elements in a leaf. Larger leaves would not speed up searches, and each write shifts about
+/// half of a leaf's slots.
 pub(super) const MAX_LEN: usize = 123;
 /// Size of a leaf's allocation before the slots, including the `Arc`'s two counts.
 const HEAD_BYTES: usize = 40;
@@ -54,7 +54,8 @@ impl Slot {
     #[inline]
     fn new(element: ElementRef<'_>, digest: u16) -> Self {
         let at = element.raw().as_ptr();
-        // Linux user addresses have 47 bits, or 48 on some machines. Larger ones are returned only on explicit request.
+        // Linux user-space addresses have 47 bits, or 48 on some machines. The kernel returns wider addresses only if a
+        // program asks for them.
         debug_assert!(at.addr() & !ADDRESS_MASK == 0);
         Self(at.map_addr(|addr| addr | usize::from(digest) << ADDRESS_BITS))
     }
@@ -78,18 +79,20 @@ pub struct Leaf<S: ?Sized = [Slot]> {
     slots: S,
 }
 
-/// The mapping from sort keys to the 16-bit digests in a leaf's slots: a base to subtract, and a unit to divide by.
+/// The mapping from sort keys to the 16-bit approximations (digests) stored in a leaf's slots. A digest is `(key -
+/// base) >> shift`.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     base_score: u64,
     base_name: u64,
-    /// Length of the common name prefix that digests ignore.
+    /// The length of the name prefix that all elements of the leaf share. It is skipped when computing sort keys.
     skip: u32,
-    /// Base-2 logarithm of the digest's unit.
+    /// The number of low bits dropped from a key's offset to obtain its 16-bit digest.
     shift: u8,
 }
 
-/// The position of a key relative to a frame.
+/// Where a sort key lies relative to the key range that a leaf's 16-bit digests cover: before it, inside it (with the
+/// digest), or after it.
 #[derive(Clone, Copy, Debug)]
 enum FramePosition {
     Before,
@@ -100,8 +103,8 @@ enum FramePosition {
 impl Frame {
     const NEW: Self = Self { base_score: 0, base_name: 0, skip: 0, shift: 0 };
 
-    /// Returns a key-to-digest mapping that covers `first..=last` with a margin on both sides, so that it need not
-    /// change soon.
+    /// Returns a key-to-digest mapping that covers `first..=last`. It has a margin on both sides, so that nearby
+    /// insertions do not require a new mapping.
     fn around(first: ElementRef<'_>, last: ElementRef<'_>) -> Self {
         let one_score = score_key(first.score()) == score_key(last.score());
         let skip = if one_score { common_prefix(first.name(), last.name()) } else { 0 };
@@ -112,13 +115,14 @@ impl Frame {
         let shift = bits.saturating_sub(DIGEST_BITS).min(Key::BITS - DIGEST_BITS);
         let span = Key::MAX >> (Key::BITS - DIGEST_BITS - shift);
         let slack = (span - range) / 2;
-        // If all scores are equal, the base must keep that score.
+        // If all scores are equal, the margin must not lower the score half of the base, because lookups read the
+        // common score from there.
         let base = if one_score { low - slack.min(Key::from(low as u64)) } else { low.saturating_sub(slack) };
         Self { base_score: (base >> 64) as u64, base_name: base as u64, skip: skip as u32, shift: shift as u8 }
     }
 
-    /// Locates `probe` in the frame. `first` returns any element of the leaf, and is called only to compare name
-    /// prefixes.
+    /// Maps `probe` to a digest, or reports that it is outside the range that digests cover. `first` returns any
+    /// element of the leaf, and is called only to compare name prefixes.
     #[inline]
     fn place<'a>(&self, probe: &Probe<'_>, first: impl FnOnce() -> ElementRef<'a>) -> FramePosition {
         let skip = self.skip as usize;
@@ -146,7 +150,7 @@ impl Frame {
         }
     }
 
-    /// Returns the digest of an element that fits the frame.
+    /// Returns the 16-bit digest of an element, whose key must be within the range that this mapping covers.
     #[inline]
     fn digest(&self, element: ElementRef<'_>) -> u16 {
         match self.place_of_key(key(score_key(element.score()), &element.name()[self.skip as usize..])) {
@@ -188,7 +192,7 @@ impl Leaf {
         leaf
     }
 
-    /// Concatenates the slots into the smallest leaf that has room for a few more.
+    /// Creates a leaf from two slices of slots, using the smallest capacity that leaves room for a few more elements.
     fn of(parts: [&[Slot]; 2]) -> Arc<Self> {
         let len = parts[0].len() + parts[1].len();
         let mut leaf = allocate((len + SPARE).min(MAX_LEN));
@@ -302,7 +306,7 @@ impl Leaf {
         *slot = Slot::new(element, slot.digest());
     }
 
-    /// Reallocates the leaf if it is on a sparse page. Returns the bytes moved.
+    /// Reallocates the leaf if it is on a mostly empty allocator page. Returns the number of bytes moved.
     pub fn relocate(leaf: &mut Arc<Self>) -> usize {
         if !is_sparse(&leaf.frame) {
             return 0;

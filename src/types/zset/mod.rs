@@ -100,7 +100,7 @@ impl Zset {
         self.len() == 0
     }
 
-    /// Returns the total heap size. Shared memory counts in each clone.
+    /// Returns the total heap size. Memory shared between clones is counted in full by each clone.
     pub fn heap_bytes(&self) -> usize {
         self.names.heap_bytes() + self.tree.heap_bytes()
     }
@@ -112,8 +112,8 @@ impl Zset {
         self.names.relocate(position, moves, |element| unsafe { tree.relocate(element) })
     }
 
-    /// Frees about `budget` elements or their tree slots, and returns whether more remain. The set is unusable after
-    /// the first call.
+    /// Frees about `budget` elements, starting with the tree and then the dictionary. Returns whether more remain. The
+    /// set is unusable after the first call.
     pub fn drop_some(&mut self, mut budget: usize) -> bool {
         self.tree.drop_some(&mut budget) || self.names.drop_some(budget)
     }
@@ -139,8 +139,8 @@ impl Zset {
         self.update(name, |_| Some(score))
     }
 
-    /// Sets the score of `name` to what `decide` returns for the current score. `None` or an equal score changes
-    /// nothing.
+    /// Calls `decide` with the current score of `name`, and stores the score that it returns. Nothing changes if
+    /// `decide` returns `None` or the same score.
     pub fn update(&mut self, name: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Change {
         let hash = hash(name);
         let present = self.names.get(hash, name);
@@ -216,8 +216,8 @@ impl Zset {
         removed
     }
 
-    /// Removes at most one leaf's elements from the start of a rank range, and returns how many (0 if the range is
-    /// empty). The rest of the range then starts at the same rank.
+    /// Removes elements from the start of a rank range, but only from one tree leaf. Returns the number removed, which
+    /// is 0 if the range is empty. The remaining elements of the range then start at the same rank.
     pub fn remove_some(&mut self, range: Range<usize>, mut each: impl FnMut(&[u8], f64)) -> usize {
         let range = range.start..range.end.min(self.len());
         if range.is_empty() {
@@ -257,8 +257,9 @@ impl Zset {
         start..self.tree.position(&max.end()).max(start)
     }
 
-    /// Returns the ranks of the elements between two names. All scores should be equal. If they are not, the result is
-    /// unspecified, except that, as in Redis, it is empty if the last name is below the range or the first is above it.
+    /// Returns the range of ranks whose names lie between `min` and `max`. This is meaningful only if all scores are
+    /// equal. Otherwise the only guarantee is Redis's: the result is empty if the last name is below `min` or the first
+    /// name is above `max`.
     pub fn lex_range(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
         let last = self.len().checked_sub(1).and_then(|last| self.get(last));
         let (Some(first), Some(last)) = (self.get(0), last) else { return 0..0 };
@@ -271,8 +272,8 @@ impl Zset {
         start..self.lex_partition_point(|name| max.allows_as_max(name), max, score).max(start)
     }
 
-    /// Returns the number of leading elements whose names satisfy `before`, a predicate that changes at `bound`.
-    /// `score` is the score of all elements, if they share one.
+    /// Returns the number of leading elements whose names satisfy `before`, which must be true below `bound` and false
+    /// above it. `score` is set if all elements have that same score.
     fn lex_partition_point(&self, before: impl Fn(&[u8]) -> bool, bound: LexBound<'_>, score: Option<f64>) -> usize {
         let name = match bound {
             LexBound::Included(name) | LexBound::Excluded(name) => name,
@@ -280,7 +281,7 @@ impl Zset {
             LexBound::Highest => return self.len(),
         };
         let Some(score) = score else { return self.tree.position_by_name(before) };
-        // With a single score, a search by key avoids reading most names.
+        // When all scores are equal, searching by sort key avoids reading most names.
         let place = self.tree.position(&Probe::of(score, name));
         let skips_match = self.get(place).is_some_and(|element| element.name() == name && before(name));
         place + usize::from(skips_match)

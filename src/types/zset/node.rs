@@ -10,7 +10,8 @@ use super::order::{self, Key, Probe, common_prefix};
 
 /// An inner node splits when it reaches this many children. Its keys take 1 KB, and a search reads about seven of them.
 pub(super) const MAX_CHILDREN: usize = 64;
-/// Two leaves merge if they total at most this. It is below half a leaf, so that the result of a split never qualifies.
+/// Two adjacent leaves merge if together they hold at most this many elements. The limit is below half of a full leaf,
+/// so that freshly split leaves do not merge again.
 const MAX_MERGED_LEAF_LEN: usize = MAX_LEN / 2 - 1;
 const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN / 2;
 /// Maximum length of the common name prefix that a node stores once and omits from its keys.
@@ -79,8 +80,8 @@ impl Inner {
         from - 1 + tied.partition_point(|child| probe.order_of(child.separator.borrow()).is_le())
     }
 
-    /// Returns the probe's key relative to this node's prefix. A name without the prefix sorts before or after all keys
-    /// of its score.
+    /// Returns the sort key of `probe`, omitting the name prefix that this node's separators share. A name that lacks
+    /// the prefix gets the lowest or highest key for its score.
     #[inline]
     fn key(&self, probe: &Probe<'_>) -> Key {
         if let Some(rest) = probe.name.strip_prefix(&self.shared[..]) {
@@ -161,10 +162,10 @@ impl Inner {
         right
     }
 
-    /// Appends the children of `right`, giving the first of them `separator`.
+    /// Appends the children of `right`. `separator` becomes the separator of the first appended child.
     fn append(&mut self, mut right: Self, separator: Scored) {
-        // The separator of a node's first child is arbitrary. This child moves to the middle of a node, so it needs the
-        // real one.
+        // The separator of a node's first child is never used and can hold any value. After the append this child is no
+        // longer first, so it needs its correct separator.
         right.children[0].separator = separator;
         self.keys.append(&mut right.keys);
         self.counts.append(&mut right.counts);

@@ -40,7 +40,7 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// A position in the sort order: immediately before where an element with this score key and name would be.
+/// A search position in a sorted set: immediately before the place where an element with this score and name would be.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe<'a> {
     pub score: u64,

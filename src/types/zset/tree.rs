@@ -79,6 +79,8 @@ impl Seek<'_> {
 }
 
 impl Node {
+    /// Inserts an element into this subtree. Returns the right half if this node splits.
+    ///
     /// # Safety
     /// The contract of [`Leaf::insert`] holds for all leaves of the tree.
     unsafe fn insert(
@@ -120,8 +122,8 @@ impl Node {
         split
     }
 
-    /// Removes up to `max` elements from one leaf, starting at `seek`, and calls `each` for them first. Returns how
-    /// many.
+    /// Removes up to `max` elements from one leaf, starting at `seek`. Calls `each` for every element before removing
+    /// it. Returns the number removed.
     fn remove(
         &mut self,
         mut seek: Seek<'_>,
@@ -146,7 +148,8 @@ impl Node {
         removed
     }
 
-    /// Frees nodes from the end until `budget` elements are covered. Shared nodes are left to their other owners.
+    /// Frees nodes from the end until nodes holding `budget` elements have been freed. A node that a clone still uses
+    /// is not freed.
     fn drop_subtree(&mut self, budget: &mut usize) -> DropProgress {
         let Self::Inner(inner) = self else {
             *budget = budget.saturating_sub(self.total());
@@ -176,8 +179,10 @@ enum DropProgress {
     More,
 }
 
+/// Inserts an element into a leaf. Returns the right half if the leaf splits.
+///
 /// # Safety
-/// The same as for [`Leaf::insert`].
+/// The caller must uphold the contract of [`Leaf::insert`].
 unsafe fn insert_in_leaf(
     leaf: &mut Arc<Leaf>,
     probe: &Probe<'_>,
@@ -308,7 +313,7 @@ impl Tree {
         let Some(split) = split else { return };
         let left = mem::replace(&mut self.root, Node::Inner(Arc::default()));
         let mut root = Inner::default();
-        // The first separator is arbitrary, so any element will do.
+        // The separator of a node's first child is never used in searches, so it can be any element.
         root.insert(0, split.separator.clone(), left);
         root.insert(1, split.separator, split.node);
         self.bytes += root.heap_bytes();
@@ -328,8 +333,8 @@ impl Tree {
         self.collapse_root();
     }
 
-    /// Removes at least one element, and at most one leaf's, from the start of `range`, which must not be empty. Calls
-    /// `each` for them first, and returns how many.
+    /// Removes elements from the start of the non-empty `range`, but only from one leaf. Calls `each` for every element
+    /// before removing it. Returns the number removed, which is at least 1.
     pub fn remove_some(&mut self, range: Range<usize>, each: &mut dyn FnMut(ElementRef<'_>)) -> usize {
         debug_assert!(!range.is_empty() && range.end <= self.len);
         let mut bytes = ByteCounter(&mut self.bytes);
@@ -354,8 +359,9 @@ impl Tree {
         }
     }
 
-    /// Relocates an element that is on a sparse page, along with its leaf and any sparse separators on its path, which
-    /// are copied even if they have other owners. Nodes shared with a clone are not moved. Returns the bytes moved.
+    /// Defragments an element that is on a mostly empty allocator page. Its leaf and the separators on its path are
+    /// also moved if they are on such pages; separators are copied even if they have other owners. Nodes shared with a
+    /// clone are not moved. Returns the number of bytes moved.
     ///
     /// # Safety
     /// `element` is the handle owned by this set's dictionary, in a segment that no clone of the dictionary shares.

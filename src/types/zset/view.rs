@@ -70,8 +70,8 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Calls `each` with the name and score of the elements in `ranks`, ignoring ranks beyond the end. A full set
-    /// passes even integer names as `Item::Str`.
+    /// Calls `each` with the name and score of the elements in `ranks`, ignoring ranks beyond the end. In the full
+    /// encoding, every name is passed as `Item::Str`, including numeric names.
     pub(crate) fn for_each(self, ranks: Range<usize>, direction: Direction, mut each: impl FnMut(Item<'a>, f64)) {
         match (self, direction) {
             (Self::Compact(run), Direction::Ascending) => {
@@ -89,7 +89,8 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    /// Calls `each` with names and scores in ascending order, starting at `min`, until it breaks.
+    /// Calls `each` with names and scores in ascending order, starting at the score `min`, until `each` returns
+    /// `Break`.
     pub(crate) fn for_each_from(self, min: ScoreBound, mut each: impl FnMut(Item<'a>, f64) -> ControlFlow<()>) {
         let ended = match self {
             Self::Compact(run) => {

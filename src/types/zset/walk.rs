@@ -31,8 +31,8 @@ enum End {
 }
 
 impl<'a> Path<'a> {
-    /// Returns the path to element `index` and its offset in the leaf. The end position is one past the last leaf's
-    /// last element.
+    /// Returns the path to the element at `index`, and the element's offset in its leaf. If `index` equals the tree's
+    /// length, the offset is the length of the last leaf.
     fn to(tree: &'a Tree, mut index: usize) -> (Self, usize) {
         let (mut steps, mut depth, mut node) = ([None; MAX_HEIGHT], 0, tree.root());
         loop {
