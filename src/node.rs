@@ -39,8 +39,8 @@ use crate::types::quote::Quoted;
 
 /// The minimum number of CPUs at which the control executor gets a dedicated CPU.
 const MIN_CPUS_FOR_CONTROL_CPU: usize = 4;
-/// Shards added at run time may together use at most 1/n of the memory. Their memory is never freed, and keys may be
-/// evicted to make room for it.
+/// Shards added at run time may together use at most the memory limit divided by this number. The limit exists because
+/// a shard's own memory is never freed, and allocating it may cause keys to be evicted.
 const GROWTH_MEMORY_DIVISOR: u64 = 4;
 
 /// Runs the process: parses the command line, loads the configuration and serves. As in redis-server, the exit code is
@@ -101,7 +101,8 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     let cpus = runtime::available_cpus();
     let placement = placement(&config, &cpus);
     let driver = runtime::Choice::new(match config.io_driver {
-        // A Sentinel has little traffic, and io_uring's rings would be a third of its memory.
+        // A Sentinel uses epoll. It has little traffic, and io_uring's ring buffers would make up a third of its memory
+        // use.
         IoDriver::Auto if config.sentinel.is_some() => Some(DriverKind::Epoll),
         IoDriver::Auto => None,
         IoDriver::IoUring => Some(DriverKind::IoUring),
@@ -143,7 +144,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     shared.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);
-    // Shared with the executors, each of which takes out its own part.
+    // All executor threads share this list, and each shard removes its own listeners from it.
     let listeners = Arc::new(Mutex::new(listeners));
     let control_state = Arc::new(Mutex::new(Some((signals, watcher, found, cluster))));
     let seed = random_u64();
@@ -217,8 +218,8 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     outcome
 }
 
-/// The main thread's state while the executors run. The main thread starts additional executors, because it is not
-/// pinned to a CPU and blocks no client.
+/// The state of the main thread while the executors run. Additional executors are started from the main thread, because
+/// that thread is not pinned to a CPU and serves no clients.
 struct Node {
     executors: Executors,
     cpus: Vec<usize>,
@@ -270,8 +271,8 @@ impl Node {
     }
 }
 
-/// Checks that there are enough memory, file descriptors and ports for the `new` shards. `first` is the number of
-/// shards at start-up.
+/// Checks that there are enough memory, file descriptors and ports to add the shards in the range `new`. `first` is the
+/// number of shards that the node started with.
 fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<(), String> {
     let bytes = (executor_bytes(new.end) - executor_bytes(first)) as u64;
     let (limit, name) = match config.maxmemory {
@@ -327,8 +328,9 @@ fn renamed_commands(config: &Config) -> Result<Commands, String> {
     Ok(commands)
 }
 
-/// Returns the default number of shards: one per CPU, minus one CPU for the control executor and other processes. On
-/// two CPUs that would leave half idle, so a node with load balancing may use both.
+/// Returns the default number of shards: the number of CPUs minus one, which leaves a CPU for the control executor and
+/// other processes. With exactly two CPUs and `shards-balance yes`, returns 2, so that half of the machine is not left
+/// idle.
 fn default_shards(config: &Config) -> usize {
     // Unlike the affinity mask, this accounts for a container's CPU quota.
     match std::thread::available_parallelism().map_or(1, usize::from) {
@@ -345,7 +347,8 @@ fn placement(config: &Config, cpus: &[usize]) -> Cpus {
         0 => default_shards(config),
         shards => shards,
     };
-    // If there are more shards than CPUs, they must share CPUs, which is better left to the scheduler.
+    // Do not pin threads if there are more shards than CPUs. The kernel's scheduler is better at sharing CPUs between
+    // them.
     let pinned = config.pin && shards <= cpus.len();
     Cpus {
         shards: (0..shards).map(|shard| pinned.then(|| cpus[shard])).collect(),
@@ -358,7 +361,8 @@ fn placement(config: &Config, cpus: &[usize]) -> Cpus {
 fn fit_file_limit(config: &mut Config, shards: usize) -> Result<(), String> {
     let reserved = file_limit::reserved(shards);
     let wanted = u64::from(config.maxclients) + reserved;
-    // Few clusters need this many links, so `maxclients` is not lowered to make room for them.
+    // Also request descriptors for the maximum number of cluster bus links. Few clusters need that many, so
+    // `maxclients` is not lowered if this part of the request is refused.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
     let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILES };
     let limit = file_limit::raise_limit(wanted + for_bus + for_http);

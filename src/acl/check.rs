@@ -20,7 +20,8 @@ pub struct Request<'a> {
     pub database: usize,
 }
 
-/// The reason for a denial. If selectors fail for different reasons, the variant listed last is reported.
+/// The reason for an ACL denial. If a user's selectors deny a command for different reasons, the reason that comes last
+/// in this enum is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     Database,
@@ -36,7 +37,7 @@ pub enum Reason {
 pub struct Denial {
     pub reason: Reason,
     pub(super) user: Vec<u8>,
-    /// The command, key, channel or database.
+    /// The command, key, channel or database to which access was denied.
     pub(super) object: Vec<u8>,
 }
 

@@ -19,11 +19,11 @@ pub(super) enum Sign {
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct CommandSet {
-    /// `+@all` or `-@all`.
+    /// The starting rule, `+@all` or `-@all`, which later rules modify.
     base: Sign,
     /// A bitmap, indexed by command ID, of the commands for which the opposite of `base` applies.
     exceptions: Vec<u64>,
-    /// `+select|0`: commands that are allowed only with this first argument.
+    /// The commands that are allowed only with a specific first argument, as in the rule `+select|0`.
     first_arguments: Vec<(CommandId, Vec<u8>)>,
     /// The rules applied after `base`, in lower case. A later rule for the same name replaces an earlier one.
     rules: Vec<(Sign, Vec<u8>)>,

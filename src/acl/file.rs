@@ -39,7 +39,7 @@ fn read(file: &Path) -> Result<Vec<UserLine>, String> {
     let mut lines = Vec::new();
     let text =
         text::lines(&bytes).map_err(|reason| format!("Error loading ACLs: '{path}' cannot be read: {reason}"))?;
-    // A CR ends the line here even if it follows a quote in a password.
+    // Split lines at every CR, even a CR that follows a quote character in a password.
     let text = text.iter().flat_map(|line| line.trim_ascii_end().split(|byte| *byte == b'\r'));
     for (line, number) in text.zip(1..) {
         let hint = text::likely_cause(line);
@@ -66,8 +66,9 @@ fn with_hint(error: String, hint: Option<&str>) -> String {
     }
 }
 
-/// Compiles user declarations. A file may declare a user only once. Across files the last declaration wins, because
-/// CONFIG REWRITE repeats the users of included files and the command line.
+/// Compiles user declarations. A file may declare a user only once. If several files declare the same user, the last
+/// declaration wins. This is needed because CONFIG REWRITE copies the users of included files and of the command line
+/// into the main file.
 fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<DeclaredUsers, String> {
     let mut users = DeclaredUsers::from([(DEFAULT_USER.to_owned(), User::default_with(&compiler.config.requirepass))]);
     let mut seen = BTreeSet::new();
@@ -106,8 +107,8 @@ pub(crate) fn directives(users: &Users, config: &Config) -> Vec<String> {
     let implied = User::default_with(&config.requirepass);
     let directive =
         |user: &User| user.describe().split(|byte| *byte == b' ').map(quote_if_needed).collect::<Vec<_>>().join(" ");
-    // Included files are not rewritten, so a deleted user that is declared in one can only be stripped of its
-    // permissions.
+    // CONFIG REWRITE does not change included files. If a deleted user is declared in an included file, write a `reset`
+    // rule that removes the user's permissions instead.
     let is_included =
         |line: &&UserLine| matches!(&line.origin, LineOrigin::File(path) if Some(path) != config.file.as_ref());
     let mut deleted: BTreeSet<&[u8]> = config.users.iter().filter(is_included).map(|line| &line.name[..]).collect();

@@ -15,8 +15,8 @@ pub const LOGGED_NAME_BYTES: usize = 1024;
 /// The maximum number of denials logged per script. Further denials are only counted.
 pub const MAX_LOGGED_PER_SCRIPT: usize = 128;
 
-/// As in Redis, a denial is merged into a matching entry if that entry is among the newest `GROUPED_ENTRIES` and was
-/// updated within `GROUPED_WITHIN_US`.
+/// The number of newest ACL log entries that are searched for an identical denial. As in Redis, a new denial is merged
+/// into an identical entry that was updated within `GROUPED_WITHIN_US`.
 pub const GROUPED_ENTRIES: usize = 10;
 pub const GROUPED_WITHIN_US: u64 = 60_000_000;
 

@@ -29,7 +29,8 @@ struct Entry {
     /// The value of `acllog-max-len` when the entry was recorded. As in Redis, a new value takes effect at the next
     /// denial.
     max_len: usize,
-    /// The index of the source log, set only during a merge. Separate entries of one log are never combined.
+    /// While shards' logs are being merged, the index of the log that this entry came from. Two entries from the same
+    /// log are never combined.
     source: Option<usize>,
 }
 
@@ -68,7 +69,8 @@ impl Log {
         self.entries.truncate(max_len);
     }
 
-    /// Merges the entries of other logs in time order. Entries that those logs have dropped leave a gap in the IDs.
+    /// Merges the entries of `logs` into this log in time order. Entry IDs are skipped for the entries that `logs` had
+    /// already dropped.
     pub(crate) fn absorb(&mut self, logs: Vec<Log>) {
         self.next_id += logs.iter().map(|log| log.next_id - log.entries.len() as u64).sum::<u64>();
         let mut entries = Vec::new();

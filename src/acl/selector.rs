@@ -129,7 +129,8 @@ impl Selector {
         1 + self.keys.len() + self.channels.len() + self.commands.rule_count()
     }
 
-    // Descriptions. Databases are listed only if they are restricted, so that Redis can parse all other descriptions.
+    // The methods below format the selector as ACL rules. They list databases only if access to databases is
+    // restricted, because Redis cannot parse database rules.
 
     pub(super) fn describe(&self) -> Vec<u8> {
         let reset = if self.all_channels { Vec::new() } else { b"resetchannels".to_vec() };
@@ -162,7 +163,8 @@ impl Selector {
     }
 
     fn describe_keys(&self) -> Vec<u8> {
-        // This also covers `%R~* %W~*`: a description with another pattern after `~*` would not parse.
+        // Write just `~*` for the pair `%R~* %W~*` too. Listing further patterns after `~*` would give rules that do
+        // not parse.
         if self.allows_every_key(READ | WRITE) {
             return b"~*".to_vec();
         }

@@ -47,12 +47,13 @@ impl User {
         User::new(name, Selector::default())
     }
 
-    /// Returns the default user as it is when no rule declares it.
+    /// Returns the built-in default user, which is used when no ACL rule declares the user `default`.
     pub fn default_with(requirepass: &Secret) -> User {
         User { is_enabled: true, ..User::new(DEFAULT_USER, Selector::unrestricted()) }.with_password(requirepass)
     }
 
-    /// Returns a copy of the user with this as its only password, or with `nopass` if the password is empty.
+    /// Returns a copy of the user whose only password is `password`. If `password` is empty, the copy has the `nopass`
+    /// flag.
     pub fn with_password(&self, password: &Secret) -> User {
         let passwords = Vec::from_iter(password.is_set().then(|| PasswordHash::of(password.expose())));
         User { takes_any_password: passwords.is_empty(), passwords, ..self.clone() }

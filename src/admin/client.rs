@@ -15,7 +15,7 @@ use crate::resp::reply::{self, Reply};
 use crate::resp::write_command;
 
 const READ_BYTES: usize = 64 << 10;
-/// The maximum size of an oversized reply that is skipped. A longer reply is an I/O error.
+/// The maximum number of bytes that the client discards to skip an oversized reply. A longer reply causes an I/O error.
 const MAX_SKIPPED_BYTES: u64 = 64 << 20;
 
 trait Stream: Read + Write + Send {}
@@ -76,8 +76,8 @@ impl Client {
         }
     }
 
-    /// Discards the partly read reply, which is the only one in flight. Any client of the node can cause an oversized
-    /// reply through a long client name or key.
+    /// Discards the rest of an oversized reply. No other reply is in flight. Oversized replies must be tolerated,
+    /// because any client of the node can cause them with a long client name or key.
     fn skip(&mut self) -> io::Result<()> {
         let malformed = || io::Error::other("the reply is malformed or too long");
         let begun = std::mem::take(&mut self.input);

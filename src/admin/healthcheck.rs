@@ -39,8 +39,8 @@ fn alive(mut options: Options) -> io::Result<()> {
         Ok(_) => Ok(()),
         // A changed password is no reason to restart a node.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        // CLIENT PAUSE delays AUTH and PING, but not the arity error for a bare ECHO. This probe is only the fallback,
-        // because it increments `errorstats`.
+        // CLIENT PAUSE delays AUTH and PING, but ECHO without arguments still gets an immediate arity error. ECHO is
+        // only the second attempt, because its error is counted in INFO errorstats.
         Err(_) => options.connect_anonymously()?.request(&["ECHO"]).map(drop),
     }
 }

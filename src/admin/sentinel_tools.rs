@@ -54,7 +54,8 @@ fn command(name: &'static str) -> Command {
         ])
 }
 
-/// Replaces this process with the node.
+/// Waits for the Sentinels to name the primary, then replaces this process (`exec`) with a node that has the matching
+/// role.
 pub(crate) fn join(matches: &ArgMatches) -> io::Result<()> {
     // PID 1 in a container receives only the signals for which it has a handler.
     sys::exit_on_signal(libc::SIGTERM);
@@ -160,8 +161,8 @@ impl Group {
         }
     }
 
-    /// Returns the view with the highest epoch. `is_failing_over` and `has_successor` are set if any Sentinel reports
-    /// them.
+    /// Queries all Sentinels and returns the view with the highest configuration epoch. `is_failing_over` and
+    /// `has_successor` are each true in the result if they are true in any Sentinel's view.
     fn newest_view(&self) -> io::Result<View> {
         let (mut views, mut errors) = (Vec::new(), Vec::new());
         for sentinel in &self.sentinels {
@@ -184,8 +185,8 @@ impl Group {
         let mut sentinel = sentinel.connect()?;
         let state = self.query(&mut sentinel, "MASTER")?;
         let replicas = self.query(&mut sentinel, "REPLICAS")?;
-        // Query the address last, so that it is no older than the epoch. Unlike MASTER, this subcommand returns a
-        // promoted replica before the failover has finished.
+        // Query the primary's address last, so that the address is at least as recent as the epoch. During a failover,
+        // GET-MASTER-ADDR-BY-NAME already returns the promoted replica, while SENTINEL MASTER does not.
         let address = self.query(&mut sentinel, "GET-MASTER-ADDR-BY-NAME")?;
         let [host, port] = items(&address) else { return Err(malformed()) };
         let may_succeed =

@@ -218,11 +218,11 @@ struct Options {
 }
 
 impl Options {
-    /// Converts arguments to configuration lines. If `stdin_may_be_first` is set, no file preceded the arguments, so a
-    /// leading `-` also means standard input.
+    /// Converts command-line arguments to configuration lines. `stdin_may_be_first` is true if no file name preceded
+    /// the arguments. In that case `-` selects standard input as the first argument too, not only as the last.
     ///
-    /// An argument that starts with `--` is an option name, unless it directly follows an option name that has no value
-    /// yet. In that case it is the value, so a password may start with dashes.
+    /// An argument that starts with `--` is normally an option name. Directly after an option name that still needs a
+    /// value, it is taken as that value, so a password may start with dashes.
     fn from_args(args: &[Vec<u8>], stdin_may_be_first: bool) -> Options {
         let mut options = Options::default();
         let mut value_is_due = false;

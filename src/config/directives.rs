@@ -35,7 +35,7 @@ pub const MAX_SHARDS: i64 = 1024;
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
 pub const BUS_PORT_OFFSET: u16 = 10_000;
 const MIN_BUFFER_LIMIT: u64 = 1 << 20;
-/// Cross-shard messages and the journal store a database index or count in 16 bits.
+/// The maximum number of databases. Cross-shard messages and the journal store database numbers in 16 bits.
 const MAX_DATABASES: i64 = u16::MAX as i64;
 
 const INT: Kind = Kind::Number { min: 0, max: i32::MAX as i64 };
@@ -607,7 +607,8 @@ impl Config {
         self.proto_max_bulk_len.min(MAX_BULK_BYTES)
     }
 
-    /// Returns whether replies must wait until the writes that they reveal are on disk.
+    /// Returns whether `appendfsync always` is in effect. If so, a reply is held back until the writes that it depends
+    /// on are on disk.
     #[inline]
     pub fn syncs_always(&self) -> bool {
         self.appendonly && self.appendfsync == AppendFsync::Always

@@ -42,7 +42,7 @@ const ALIAS_A: u16 = {
 pub struct KeyspaceEvents(u16);
 
 impl KeyspaceEvents {
-    /// Parses the letters used in redis.conf. Returns `None` if a letter is unknown.
+    /// Parses the flag letters of `notify-keyspace-events`. Returns `None` if a letter is unknown.
     pub(super) fn parse(letters: &str) -> Option<KeyspaceEvents> {
         let bits = |letter: char| match letter {
             'A' => Some(ALIAS_A),
@@ -67,7 +67,8 @@ impl KeyspaceEvents {
         letters
     }
 
-    /// Returns the value for CONFIG GET. As in Redis, `n` is omitted if `A` is present.
+    /// Returns the flag letters as CONFIG GET reports them. As in Redis, the flag `n` is omitted if the flag `A` is
+    /// present.
     pub(super) fn shown(self) -> String {
         let letters = self.letters();
         if letters.starts_with('A') { letters.replace('n', "") } else { letters }

@@ -280,7 +280,8 @@ impl Field for Option<PrimaryAddress> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimit {
     pub hard_bytes: u64,
-    /// The limit that may be exceeded continuously for at most `soft_seconds`.
+    /// The soft limit in bytes. A client is disconnected if its output buffer stays above it for more than
+    /// `soft_seconds`.
     pub soft_bytes: u64,
     pub soft_seconds: u32,
 }

@@ -25,8 +25,8 @@ pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, Vec<
     found.into_values().map(|(name, directive)| (name, byte_text::decode(&directive.show(config)))).collect()
 }
 
-/// Returns the name to use in the reply if `pattern` matches `name`. A pattern without glob characters is a literal
-/// name: it is echoed as the client wrote it, and backslashes are not escapes.
+/// If `pattern` matches the directive `name`, returns the name to put in the CONFIG GET reply. A pattern without glob
+/// characters is compared literally, with no backslash escapes, and is returned as the client spelled it.
 fn matched_name(pattern: &[u8], name: &str) -> Option<String> {
     match pattern.iter().any(|byte| b"[*?".contains(byte)) {
         true => glob::matches(pattern, name.as_bytes(), Case::Insensitive).then(|| name.to_owned()),

@@ -3,7 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 const MAX_NAME_BYTES: usize = 255;
-/// A cluster bus message has 46 bytes for an address and its terminator.
+/// The maximum length of an announced address. A cluster bus message has 46 bytes for the address, including its
+/// terminating NUL.
 const MAX_ADDRESS_BYTES: usize = 45;
 
 #[derive(Clone, Copy, Debug)]

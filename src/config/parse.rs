@@ -18,9 +18,10 @@ use super::values::{Kind, Reason, system_error};
 use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
-/// Keeps a file that includes itself from overflowing the stack.
+/// The maximum nesting depth of `include`. It prevents a stack overflow if a file includes itself.
 const MAX_INCLUDE_DEPTH: usize = 16;
-/// Far larger than any real configuration, but small enough to be harmless if the path names a device by mistake.
+/// The maximum size of a configuration file. It is far above any real configuration, and limits the memory used if the
+/// path names a device by mistake.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 const SENTINEL_PORT: u16 = 26379;
 /// The maximum edit distance at which an unknown name is treated as a typo of a directive.
@@ -115,7 +116,8 @@ pub struct SentinelLine {
     pub number: usize,
     /// The words after `sentinel`.
     pub words: Vec<String>,
-    /// Added to the error if the line is refused: see [`text::likely_cause`].
+    /// A hint about the likely typing or encoding mistake, shown if this line turns out to be invalid. See
+    /// [`text::likely_cause`].
     pub hint: Option<String>,
 }
 
@@ -142,7 +144,8 @@ pub struct UserLine {
     pub number: usize,
     pub name: Vec<u8>,
     pub rules: Vec<Vec<u8>>,
-    /// Added to the error if the line is refused: see [`text::likely_cause`].
+    /// A hint about the likely typing or encoding mistake, shown if this line turns out to be invalid. See
+    /// [`text::likely_cause`].
     pub hint: Option<String>,
 }
 
@@ -152,10 +155,12 @@ impl fmt::Debug for UserLine {
     }
 }
 
-/// Applies sources to a configuration, in the order of the calls.
+/// The configuration parser. It applies each source (file, standard input, command line) in the order in which its
+/// methods are called.
 pub struct Reader {
     config: Config,
-    /// The directives that included files set, plus `dir` if an `include` path is relative to it.
+    /// The names of the directives whose values come from included files. It also contains `dir` if an `include` has a
+    /// relative path.
     included: BTreeSet<&'static str>,
 }
 
@@ -173,8 +178,8 @@ impl Reader {
         reader
     }
 
-    /// Parses lines of a running node's file as its next start would. Returns the resulting configuration and the
-    /// directives that depend on included files.
+    /// Parses `lines` from a running node's configuration file as the node would at its next start. Returns the
+    /// resulting configuration, and the names of the directives that depend on included files.
     pub(super) fn preview(
         running: &Config,
         lines: &[Vec<u8>],
@@ -298,20 +303,25 @@ impl Reader {
     }
 }
 
-/// Returns whether a size is empty or only a unit, which happens when a script expands an unset variable.
+/// Returns whether a size directive has a value without digits, such as `""` or `mb`. This happens when a shell script
+/// expands an unset variable.
 fn is_size_without_digits(name: &str, arguments: &[String]) -> bool {
     table::find(name).is_some_and(|directive| matches!(directive.kind, Kind::Bytes { .. }))
         && !arguments.concat().contains(|character: char| character.is_ascii_digit())
 }
 
-/// Returns whether a relative `dir` names the directory that is already configured. This happens after CONFIG REWRITE
-/// has saved the result of `--dir data`: at the next start, the same option must not resolve to `data/data`.
+/// Returns whether the relative path `dir` names the directory that is already configured, so that it must not be
+/// applied again.
+///
+/// For example, after a start with `--dir data`, CONFIG REWRITE saves the absolute path. At the next start, `--dir
+/// data` must not resolve to `data/data`.
 fn is_current_dir(config: &Config, dir: &str) -> bool {
     let dir = PathBuf::from(byte_text::decode_os(dir));
     let names: PathBuf = dir.components().filter(|part| matches!(part, Component::Normal(_))).collect();
     let leads_here = config.start_dir.join(&dir).canonicalize().is_ok_and(|path| path == config.dir);
     if config.dir.join(&dir).exists() {
-        // A path of only `..` exists everywhere. Applying it again would move `dir` up one level at every restart.
+        // A path that consists only of `..` components always exists. Applying it again would move `dir` further up at
+        // every restart.
         return leads_here && names.as_os_str().is_empty();
     }
     dir.is_relative() && (leads_here || config.dir.ends_with(names))
@@ -345,15 +355,15 @@ fn without_secrets(line: &[u8]) -> String {
     let name = first_word(&line);
     let bare = name.trim_matches(['"', '\'']);
     let meant = table::find(bare).or_else(|| nearest(bare));
-    // A line in UTF-16 has a NUL after each letter, so its name cannot be recognised.
+    // Also redact lines that contain NUL. They are probably UTF-16, in which the directive name cannot be recognised.
     let holds_secret = meant.is_some_and(|directive| directive.is_secret() || directive.name == "user")
         || line.contains('\0')
         || (bare.eq_ignore_ascii_case("sentinel") && line.to_ascii_lowercase().contains("-pass"));
     if holds_secret { format!("{name} (redacted)") } else { line.into_owned() }
 }
 
-/// Returns the first word of a line. Any character other than visible ASCII ends the word, so a no-break space cannot
-/// expose a password.
+/// Returns the first word of a line. Any character other than visible ASCII ends the word. A password that follows a
+/// no-break space is therefore never printed as part of the directive name.
 fn first_word(line: &str) -> &str {
     line.split(|character: char| !character.is_ascii_graphic()).find(|word| !word.is_empty()).unwrap_or_default()
 }
@@ -361,8 +371,8 @@ fn first_word(line: &str) -> &str {
 fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Reason> {
     let directive = table::find(name).ok_or("Bad directive or wrong number of arguments")?;
     if directive.name == "save" && std::mem::replace(&mut config.has_save_points, true) {
-        // Each `save` line adds to the earlier ones, except `save ""`, which clears them. Duplicates are dropped,
-        // because CONFIG REWRITE may have copied a save point from the command line to the file.
+        // Each `save` line adds save points to those of earlier lines, and `save ""` clears them all. Duplicate save
+        // points are dropped, because CONFIG REWRITE may have copied a save point from the command line to the file.
         let before = std::mem::take(&mut config.save.0);
         directive.assign(config, arguments)?;
         if !config.save.0.is_empty() {

@@ -19,7 +19,8 @@ use tracing::warn;
 
 /// The number of temporary file names to try before failing.
 const MAX_TEMPORARY_NAMES: u32 = 1000;
-/// A temporary file of this age was left by a killed process, because a replacement takes only milliseconds.
+/// The age at which a temporary file is assumed to be left over from a killed process. A normal replacement takes only
+/// milliseconds.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// Replaces the content of `path`, or of the file that it links to, with `text`. Creates a missing file.
@@ -53,18 +54,20 @@ fn forbids_rename(error: &io::Error) -> bool {
 fn rename_over(path: &Path, text: &[u8]) -> io::Result<()> {
     let (temporary, file) = create_beside(path)?;
     write_new(file, path, text).and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
-        // The first error is the one to report; a later call removes the temporary file if this fails.
+        // Ignore a failure to remove the temporary file, so that the original error is reported. A later replacement
+        // cleans the file up.
         let _ = fs::remove_file(&temporary);
     })
 }
 
-/// Overwrites the file so that it holds the old or the new lines after each step, padded with blank lines.
+/// Overwrites the file in place. After each step, the file holds either the complete old text or the complete new text,
+/// possibly followed by blank lines.
 fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let old_len = file.metadata()?.len();
     let mut padded = text.to_vec();
     padded.resize(text.len().max(old_len as usize), b'\n');
-    // Grow first, so that a full disk fails the call before an old byte has changed.
+    // Extend the file first. If the disk is full, the call then fails before any of the old content is overwritten.
     if let Err(error) = file.write_all_at(&vec![b'\n'; padded.len() - old_len as usize], old_len) {
         // If this fails, the extra blank lines are harmless.
         let _ = file.set_len(old_len);
@@ -76,13 +79,15 @@ fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Creates a file with an unused name: another server may rewrite the same file, in a container even with the same PID.
+/// Creates a temporary file with an unused name next to `path`. The PID alone is not unique enough: a server in another
+/// container may have the same PID and rewrite the same file.
 fn create_beside(path: &Path) -> io::Result<(PathBuf, File)> {
     let mut number = 0;
     loop {
         let mut name = path.as_os_str().to_owned();
         name.push(format!("-{}-{number}.tmp", std::process::id()));
-        // It may hold a password, so it is private until it has the permissions of the old file.
+        // The new file may contain passwords, so only its owner may read it until it is given the old file's
+        // permissions.
         match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&name) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && number < MAX_TEMPORARY_NAMES => number += 1,
             opened => return Ok((PathBuf::from(name), opened?)),
@@ -121,7 +126,8 @@ fn write_new(mut file: File, path: &Path, text: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Gives the new file the old file's owner. An unprivileged server cannot do that and becomes the owner, as in Redis.
+/// Sets the new file's owner to the old file's owner. If the server lacks the privilege to do so, the server's user
+/// stays the owner, as in Redis.
 fn keep_owner(file: &File, old: &fs::Metadata) -> io::Result<()> {
     let new = file.metadata()?;
     if (new.uid(), new.gid()) == (old.uid(), old.gid()) {

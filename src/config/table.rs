@@ -116,18 +116,19 @@ pub struct Directive {
 pub(super) enum Storage {
     /// In a field of `Config`.
     Field { store: fn(&Config) -> Setting, load: fn(&mut Config, &Setting) },
-    /// In `Config::kept`, only so that it can be read back and rewritten. It has no effect.
+    /// The directive has no effect. Its value is stored in `Config::kept` only for CONFIG GET and CONFIG REWRITE.
     Kept,
-    /// In `Config::kept`, and restricted to values that disable an unsupported feature.
+    /// The directive controls an unsupported feature and accepts only values that disable the feature. The value is
+    /// stored in `Config::kept`.
     Off(Off),
-    /// Nowhere: the parser executes or rejects the line directly.
+    /// No value is stored. The parser executes or rejects the line directly.
     Line,
 }
 
 /// The restriction on a directive for an unsupported feature.
 #[derive(Debug)]
 pub(super) struct Off {
-    /// The accepted values, as CONFIG GET prints them. The first is the one to recommend.
+    /// The accepted values, as CONFIG GET prints them. The first value is the default.
     pub values: &'static [&'static str],
     /// The missing feature that any other value would require.
     pub needs: &'static str,
@@ -184,7 +185,8 @@ impl Directive {
     pub(super) fn assign(&self, config: &mut Config, words: &[String]) -> Result<(), Reason> {
         let setting = self.kind.read(words, Some(&self.value(config)))?;
         self.check_off(&setting)?;
-        // As in Redis, only `dbfilename` may be empty. A snapshot can then be neither loaded nor saved.
+        // As in Redis, `dbfilename` is the only file name that may be empty. With an empty `dbfilename`, snapshots are
+        // neither loaded nor saved.
         if matches!(self.kind, Kind::FileName) && self.name != "dbfilename" && words.concat().is_empty() {
             return Err(format!("{} can't be empty", self.name).into());
         }

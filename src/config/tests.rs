@@ -503,7 +503,7 @@ fn rewrite_keeps_what_the_operator_wrote() {
     assert_eq!(std::fs::read_dir(&folder.0).unwrap().count(), 1, "no temporary file is left");
 }
 
-/// Sentinel relies on this behaviour.
+/// Sentinel relies on CONFIG REWRITE saving whether the node is a primary or a replica.
 #[test]
 fn rewrite_writes_the_role() {
     let folder = TempDir::new();
@@ -654,7 +654,7 @@ fn the_stock_file_of_the_distribution_loads() {
     assert!(rewritten == expected, "comments have changed");
 }
 
-/// The file must also load with every default uncommented.
+/// The generated `basalt.conf` must load as it is, and also with all its commented-out defaults enabled.
 #[test]
 fn the_documented_file_has_every_directive_and_loads() {
     let text = document::file();

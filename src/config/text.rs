@@ -8,7 +8,8 @@
 //! Knows nothing about directives.
 
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
-/// A `#` and 64 hexadecimal digits are a password hash in an ACL rule, not a comment.
+/// The number of hexadecimal digits in a password hash. In an ACL rule, `#` followed by that many digits is a hash, not
+/// a comment.
 const HASH_DIGITS: usize = 64;
 
 /// Splits a file into lines, without their line ends. The error says why the file is not readable text.
@@ -78,7 +79,8 @@ fn unquoted(line: &[u8]) -> Vec<u8> {
     line.iter().map(|&byte| if quotes.covers(byte) { b'x' } else { byte }).collect()
 }
 
-/// Explains the likely cause if a line was refused because of the way it was typed or saved.
+/// Returns a hint if the line has a common typing or encoding mistake, such as a trailing comment or a typographic
+/// quote. The hint is shown when the line is rejected.
 pub(crate) fn likely_cause(line: &[u8]) -> Option<String> {
     let is_comment = |word: &[u8]| word.strip_prefix(b"#").is_some_and(|rest| rest.len() != HASH_DIGITS);
     if unquoted(line).split(u8::is_ascii_whitespace).any(is_comment) {

@@ -81,8 +81,9 @@ impl Config {
         [("tcp", self.port), ("tls", self.tls_port)].into_iter().filter(|(_, port)| *port != 0)
     }
 
-    /// Returns whether the per-shard ports (`core-endpoints`) use TLS. They do with `tls-cluster`, or while `port` is 0
-    /// and TLS is or was configured. In the latter case they switch to plaintext only when `port` is enabled.
+    /// Returns whether the per-shard ports (`core-endpoints`) use TLS. They use TLS if `tls-cluster` is set. They also
+    /// use TLS if `port` is 0 and TLS is or was configured, so removing the TLS settings does not silently switch them
+    /// to plaintext.
     pub fn has_tls_core_endpoints(&self) -> bool {
         let knows_tls = self.tls_port != 0 || !self.tls_cert_file.is_empty() || self.had_tls_core_endpoints;
         self.tls_cluster || (self.port == 0 && knows_tls)

@@ -43,9 +43,9 @@ pub enum Kind {
     Octal {
         max: u32,
     },
-    /// One of these words.
+    /// Exactly one of the listed words.
     Choice(&'static [&'static str]),
-    /// Several of these words.
+    /// One or more of the listed words.
     Choices(&'static [&'static str]),
     Text,
     /// An IP address, or empty.
@@ -70,7 +70,7 @@ pub enum Kind {
     Line(&'static str),
 }
 
-/// A value, independent of the field that holds it.
+/// A parsed directive value in a generic form, independent of the type of its `Config` field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Setting {
     Flag(bool),
@@ -304,8 +304,8 @@ fn read_choices(words: &[String], names: &'static [&'static str]) -> Result<Sett
     Ok(Setting::Words(in_table_order.collect()))
 }
 
-/// Resolves a directory. A relative path is relative to the previous `dir`, because Redis changes directory
-/// immediately.
+/// Resolves the value of `dir` to an absolute path. A relative path is resolved against the previous value of `dir`,
+/// because Redis changes its working directory as soon as it reads the directive.
 fn read_directory(word: &str, current: Option<&Setting>) -> Result<Setting, Reason> {
     let base = match current {
         Some(Setting::Text(directory)) => decode_os(directory),

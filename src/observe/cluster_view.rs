@@ -15,7 +15,7 @@ use crate::slots::SLOTS;
 /// One shard, presented as a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShardNode {
-    /// 40 hex digits.
+    /// The node ID, as 40 hexadecimal digits.
     pub id: String,
     pub port: u16,
     /// The shard's slots. The range may be empty.
@@ -192,8 +192,8 @@ mod tests {
         ClusterView::of_shards("10.0.0.1".into(), nodes, 1, 77)
     }
 
-    /// The expected replies come from redis-server 7.0.15 in cluster mode, with the slot range changed (it owned half
-    /// of the slots).
+    /// The expected replies come from redis-server 7.0.15 in cluster mode. That server owned only half of the slots, so
+    /// the slot range in the replies was edited.
     #[test]
     fn single_node_replies_match_redis() {
         let slots =

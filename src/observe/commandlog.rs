@@ -155,7 +155,7 @@ pub(crate) fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_len: usize) 
     merged
 }
 
-/// Parses the optional count argument of GET.
+/// Parses the optional count argument of SLOWLOG GET or COMMANDLOG GET.
 pub(crate) fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
     let Some(count) = count else { return Ok(DEFAULT_GET) };
     match parse_i64(count) {
@@ -165,7 +165,7 @@ pub(crate) fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
     }
 }
 
-/// Writes the reply to GET from a merged log.
+/// Writes the reply to SLOWLOG GET or COMMANDLOG GET from the merged log of all shards.
 pub(crate) fn write_get(out: &mut Writer<'_>, merged: &[Entry], count: usize) {
     let shown = &merged[..count.min(merged.len())];
     out.array(shown.len());
@@ -183,7 +183,7 @@ pub(crate) fn write_get(out: &mut Writer<'_>, merged: &[Entry], count: usize) {
     }
 }
 
-/// Writes the reply to LEN from a merged log.
+/// Writes the reply to SLOWLOG LEN or COMMANDLOG LEN from the merged log of all shards.
 pub(crate) fn write_len(out: &mut Writer<'_>, merged: &[Entry]) {
     out.int(merged.len() as i64);
 }

@@ -145,9 +145,9 @@ impl Signals {
 /// The message that the daemon sends to its parent once it is serving.
 const READY: &[u8] = b"ready";
 
-/// A pipe to the parent process left by [`daemonize`]. The parent waits for the start-up result and exits with a
-/// matching code. Service managers (systemd's `Type=forking`) and scripts treat its exit as the moment when the node is
-/// ready.
+/// The daemon's pipe to its parent process, created by [`daemonize`]. The parent waits for the start-up result and then
+/// exits with success or failure. Scripts and service managers (systemd's `Type=forking`) take the parent's exit to
+/// mean that the node is ready.
 #[derive(Debug)]
 pub(crate) struct Launcher(PipeWriter);
 
@@ -169,7 +169,7 @@ impl Launcher {
 }
 
 /// Forks into the background. Returns in the child, which has a new session and /dev/null as its standard streams. The
-/// parent exits when the child reports its start-up result through the [`Launcher`], or dies.
+/// parent exits when the child reports its start-up result through the [`ParentPipe`], or dies.
 ///
 /// Call this before any thread is started and before the log writes to standard output.
 pub(crate) fn daemonize() -> Result<Launcher, DaemonError> {
@@ -274,13 +274,14 @@ pub(crate) enum Supervisor {
     None,
     /// systemd, with the path of its datagram socket. A leading `@` denotes an abstract socket.
     Systemd(PathBuf),
-    /// Upstart, which waits for the process to stop itself once to signal readiness.
+    /// The Upstart service manager. The process signals readiness to Upstart by stopping itself with SIGSTOP.
     Upstart,
     /// The manager requested by `supervised` is missing. Holds the name of the unset environment variable.
     Missing(&'static str),
 }
 
-/// The send timeout if the manager's queue is full. Executors send notifications and must not stall.
+/// How long a notification to systemd may block if systemd's socket queue is full. It is short because executors send
+/// notifications and must not stall.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
 const SYSTEMD_VARIABLE: &str = "NOTIFY_SOCKET";
 const UPSTART_VARIABLE: &str = "UPSTART_JOB";
@@ -330,7 +331,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns how long the manager waits for [`Supervisor::alive`] before it kills the process (`WatchdogSec`).
+    /// Returns systemd's watchdog timeout (`WatchdogSec`), if there is one. systemd kills the process unless
+    /// [`Supervisor::send_watchdog_ping`] is called within that time.
     pub(crate) fn watchdog(&self) -> Option<Duration> {
         let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
         let is_watched = matches!(self, Supervisor::Systemd(_))
@@ -343,12 +345,12 @@ impl Supervisor {
     }
 }
 
-/// Replaces newlines, which would start another assignment in the notification.
+/// Replaces newlines with spaces, because a newline in an sd_notify message starts a new `NAME=value` field.
 fn one_line(status: &str) -> String {
     status.replace('\n', " ")
 }
 
-/// Sends one datagram of assignments, as specified in sd_notify(3).
+/// Sends `message`, a list of `NAME=value` lines, to systemd as one datagram. See sd_notify(3).
 fn notify(socket: &Path, message: &str) -> Result<(), DaemonError> {
     let send = || -> io::Result<usize> {
         let address = match socket.as_os_str().as_bytes() {
@@ -456,8 +458,8 @@ mod tests {
 
     const REPORT: &str = "BASALT_TEST_DAEMON_REPORT";
 
-    /// The child process of the `daemonizes` test. It skips the thread check, because the test harness has a second
-    /// thread, which only waits and holds no lock.
+    /// The child process of the test `daemonizing_detaches_the_process`. It skips the check for other threads. This is
+    /// safe because the test harness's second thread only waits and holds no lock.
     #[test]
     #[ignore = "only as the child process of another test"]
     fn daemon_child() {

@@ -15,8 +15,8 @@ use crate::types::set::SetRef;
 use crate::types::stream::{Entries, Id, Stream};
 use crate::types::zset::compact as compact_zset;
 
-/// The marker added to the digest of a key with an expiry. The time itself is omitted, because it differs between
-/// nodes.
+/// The marker added to the digest of a key that has an expiry time. The expiry time is not included, because it differs
+/// between nodes.
 const EXPIRE_MARK: &[u8] = b"!!expire!!";
 /// The marker for a hash field with an expiry.
 const FIELD_EXPIRE_MARK: &[u8] = b"!!hexpire!!";
@@ -133,7 +133,8 @@ fn mix_set(digest: &mut Digest, set: SetRef<'_>) {
     }
 }
 
-/// Adds an ordered pair, such as a field and its value or a member and its score, to an unordered collection.
+/// Adds one pair to the digest, such as a field and its value or a member and its score. The order within the pair
+/// affects the digest, but the order of pairs does not.
 fn mix_field(digest: &mut Digest, name: &[u8], value: &[u8]) {
     let mut field = Digest::default();
     field.mix(name);

@@ -19,7 +19,7 @@ const CHUNK_BUCKETS: usize = 1 << CHUNK_BITS;
 /// The number of chunks needed to cover [`MAX_NANOS`].
 const CHUNKS: usize = (bucket_of(MAX_NANOS) >> CHUNK_BITS) + 1;
 
-/// The first step of LATENCY HISTOGRAM. Each further step doubles it.
+/// The upper bound of the first bucket in the LATENCY HISTOGRAM reply. Each further bucket doubles the bound.
 const FIRST_STEP_NANOS: u64 = 1024;
 
 type Chunk = Box<[u64; CHUNK_BUCKETS]>;
@@ -27,8 +27,8 @@ type Chunk = Box<[u64; CHUNK_BUCKETS]>;
 /// The latency distribution of one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Histogram {
-    /// The chunks of buckets: [`CHUNKS`] entries, or empty until the first call, because most commands are never
-    /// called.
+    /// The buckets, grouped into lazily allocated chunks. The slice is empty until the first duration is recorded,
+    /// because most commands are never called. After that it has [`CHUNKS`] entries.
     chunks: Box<[Option<Chunk>]>,
     total: u64,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Histogram {
 /// Returns the bucket index of a duration. Values 0 to 255 map to themselves; above that there are 128 buckets per
 /// power of two.
 const fn bucket_of(nanos: u64) -> usize {
-    // The `| 255` puts everything below 256 into power 0.
+    // `| 255` makes `power` 0 for all values below 256.
     let power = (nanos | 255).ilog2() - CHUNK_BITS;
     ((power as usize) << CHUNK_BITS) + (nanos >> power) as usize
 }
@@ -122,8 +122,9 @@ impl Histogram {
         0
     }
 
-    /// Returns the cumulative distribution for LATENCY HISTOGRAM as pairs of an upper edge in microseconds and the
-    /// calls up to it. Steps are powers of two, and steps that add no calls are omitted.
+    /// Returns the cumulative distribution for LATENCY HISTOGRAM. Each pair is an upper bound in microseconds and the
+    /// number of calls that took at most that long. The bounds double at each step, and steps without new calls are
+    /// omitted.
     pub(crate) fn cumulative_micros(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
@@ -144,8 +145,8 @@ pub(crate) fn step_edges_nanos() -> impl Iterator<Item = u64> {
     (0..32).map(|step| step_of(FIRST_STEP_NANOS << step))
 }
 
-/// Returns the upper edge of the LATENCY HISTOGRAM step that contains the duration `high`. A step's edge is a power of
-/// two, rounded up to the end of the bucket that starts there.
+/// Returns the upper bound of the LATENCY HISTOGRAM step that contains `high` nanoseconds. The bound is the end of the
+/// histogram bucket that starts at a power of two.
 fn step_of(high: u64) -> u64 {
     let mut power = FIRST_STEP_NANOS;
     loop {

@@ -63,7 +63,7 @@ pub(crate) struct ServerInfo {
     pub process_id: u32,
     /// The service manager that supervises the process, as INFO names it: `no`, `systemd`, ...
     pub supervised: String,
-    /// 40 hex digits, new at every start.
+    /// The run ID: 40 hexadecimal digits, generated at every start.
     pub run_id: String,
     pub tcp_port: u16,
     pub time_us: u64,
@@ -155,12 +155,13 @@ pub(crate) struct StatGauges {
     pub pubsub_channels: u64,
     pub pubsub_patterns: u64,
     pub pubsub_shard_channels: u64,
-    /// The number of keys that clients wrote to a writable replica and that the replica expires itself.
+    /// On a writable replica, the number of keys with an expiry that clients wrote directly. The replica expires these
+    /// keys itself.
     pub replica_expiring_keys: u64,
     /// The number of open connections to MIGRATE targets.
     pub migrate_links: u64,
-    /// The number of keys tracked for client-side caching. The next two fields count their readers and the broadcast
-    /// prefixes.
+    /// The number of keys tracked for client-side caching. `tracking_items` counts the readers of those keys, and
+    /// `tracking_prefixes` counts the broadcast prefixes.
     pub tracking_keys: u64,
     pub tracking_items: u64,
     pub tracking_prefixes: u64,
@@ -171,7 +172,8 @@ pub(crate) struct ReplicationInfo {
     pub status: Status,
     /// The number of replicas within the allowed lag, or `None` if `min-replicas-to-write` is off.
     pub good_replicas: Option<u64>,
-    /// The directives `replica-priority`, `replica-read-only`, `replica-announced` and `repl-backlog-size`.
+    /// The value of `replica-priority`. The following fields hold `replica-read-only`, `replica-announced` and
+    /// `repl-backlog-size`.
     pub priority: u32,
     pub read_only: bool,
     pub announced: bool,

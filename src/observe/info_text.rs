@@ -142,7 +142,7 @@ fn memory(text: &mut String, node: &NodeInfo) {
         "number_of_cached_scripts": "{}", memory.scripts.scripts;
         "number_of_functions": "{}", memory.scripts.functions;
         "number_of_libraries": "{}", memory.scripts.libraries;
-        // Functions share the interpreter with scripts.
+        // Always 0, because functions run in the same Lua interpreter as scripts.
         "used_memory_vm_functions": "0";
         "used_memory_vm_total": "{}", memory.lua;
         "used_memory_vm_total_human": "{}", human(memory.lua);
@@ -294,7 +294,7 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "total_writes_processed": "{}", counters.writes_processed;
         "io_threaded_reads_processed": "0";
         "io_threaded_writes_processed": "0";
-        // These two fields come from Redis 7.4 and have the same position as there.
+        // The next two fields were added in Redis 7.4, and appear at the same position as in Redis.
         "client_query_buffer_limit_disconnections": "{}", counters.query_buffer_limit_disconnections;
         "client_output_buffer_limit_disconnections": "{}", counters.output_buffer_limit_disconnections + links.output_limit_disconnections;
         "reply_buffer_shrinks": "0";

@@ -75,7 +75,7 @@ pub(crate) struct LatencyMonitor {
 }
 
 impl LatencyMonitor {
-    /// `threshold_ms` is `latency-monitor-threshold`; 0 switches the monitor off.
+    /// Creates a monitor. `threshold_ms` is the value of `latency-monitor-threshold`, and 0 disables the monitor.
     pub(crate) fn new(threshold_ms: u64) -> LatencyMonitor {
         LatencyMonitor { threshold_ms, events: Vec::new() }
     }

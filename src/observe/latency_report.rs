@@ -217,8 +217,8 @@ mod tests {
         let text = graph(&monitor.events()[0], 1_000 + 700 * 60);
         let lines: Vec<&str> = text.split('\n').collect();
         assert_eq!(lines.iter().map(|line| line.len()).max(), Some(80));
-        // Header and rule; two graphs, each with four rows, a margin and three label rows (`11h`); a blank line between
-        // them; the final newline.
+        // The expected lines: 2 for the header and separator, 8 for the first graph, 1 blank line, 8 for the second
+        // graph, and 1 for the final newline. Each graph has 4 bar rows, 1 blank row and 3 label rows.
         assert_eq!(lines.len(), 2 + 8 + 1 + 8 + 1);
         assert_eq!((lines[5], lines[7]), ("_".repeat(80).as_str(), "1".repeat(80).as_str()));
         assert_eq!(

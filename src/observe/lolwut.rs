@@ -30,7 +30,8 @@ pub(crate) fn lolwut(out: &mut Writer<'_>, args: &Args<'_>, seed: u64) -> Outcom
 fn picture(seed: u64) -> String {
     let heights = heights(seed);
     let mut text = String::new();
-    // A column is a top, a rim and a shaft. A column of height 1 has only the top and the rim.
+    // Each column is drawn as a top line, a line for its upper edge, and then lines for its sides. A column of height 1
+    // has no side lines.
     for line in (0..MAX_HEIGHT + 2).rev() {
         let cells = heights.map(|height| match (height + 1).checked_sub(line) {
             Some(0) => "  __ ",

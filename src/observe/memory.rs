@@ -18,7 +18,7 @@ const DOCTOR_REPLICA_BYTES: u64 = 10 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DbOverhead {
     pub db: usize,
-    /// Directories, segments and entry headers.
+    /// The memory of the hash table's directories, segments and entry headers.
     pub table_bytes: u64,
     /// The extra memory for keys with an expiry.
     pub expires_bytes: u64,
@@ -33,8 +33,8 @@ pub(crate) struct MemoryInfo {
     pub peak: u64,
     /// The memory in use when the node started serving.
     pub startup: u64,
-    /// The memory that the program has allocated. `allocator_active` is the size of the allocator's pages in use, and
-    /// `allocator_resident` its resident memory.
+    /// The bytes that the program has allocated. `allocator_active` is the size of the allocator's pages that are in
+    /// use. `allocator_resident` is the allocator's resident memory.
     pub allocator_allocated: u64,
     pub allocator_active: u64,
     pub allocator_resident: u64,
@@ -62,7 +62,8 @@ pub(crate) struct MemoryInfo {
     pub keys: u64,
     /// The overhead of each non-empty database.
     pub databases: Vec<DbOverhead>,
-    /// The number of clients that `clients_normal` covers. `replicas` is the count for `clients_replicas`.
+    /// The number of clients whose buffers are counted in `clients_normal`. Likewise, `replicas` is the number of
+    /// replicas counted in `clients_replicas`.
     pub clients: u64,
     pub replicas: u64,
 }
@@ -104,7 +105,8 @@ impl MemoryInfo {
         100.0 * ratio(self.dataset(), self.net_usage())
     }
 
-    /// Returns the peak including current use, which may exceed the periodically sampled `peak`.
+    /// Returns the peak memory use. The `peak` field is only sampled periodically, so current use is returned if it is
+    /// higher.
     pub(crate) fn peak_so_far(&self) -> u64 {
         self.peak.max(self.used)
     }

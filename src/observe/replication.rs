@@ -10,7 +10,8 @@ pub(crate) struct Status {
     pub link: Option<LinkStatus>,
     pub replicas: Vec<ReplicaStatus>,
     pub failover: Failover,
-    /// The replication ID. `second_id` is the ID from before a promotion, with the first offset that it does not cover.
+    /// The current replication ID. `second_id` holds the replication ID from before a promotion, and the first offset
+    /// for which that older ID is no longer valid.
     pub id: String,
     pub second_id: Option<(String, u64)>,
     /// The replication offset in bytes. On a replica, it counts only applied bytes.
@@ -24,7 +25,8 @@ pub(crate) struct Status {
     /// The number of cluster bus connections. `bus_bytes` is the data waiting to be sent on them.
     pub bus_links: usize,
     pub bus_bytes: usize,
-    /// The bytes that slot migrations have received but not applied. `slot_export_bytes` counts those still to be sent.
+    /// The bytes that incoming slot migrations have received but not applied yet. `slot_export_bytes` is the data that
+    /// outgoing migrations have yet to send.
     pub slot_import_bytes: usize,
     pub slot_export_bytes: usize,
     /// The persistence status.
@@ -107,7 +109,8 @@ impl LinkState {
 pub(crate) enum SyncRefusal {
     /// The primary has restarted without its data. A failover should replace it.
     EmptyPrimary,
-    /// The restarted primary has accepted writes for so long that an operator must choose between the two data sets.
+    /// The primary restarted without its data and has since accepted writes for a long time. An operator must choose
+    /// between the primary's data and the replica's.
     Diverged,
 }
 

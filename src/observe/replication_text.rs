@@ -85,11 +85,12 @@ fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status,
         lines!(text, "master_link_down_since_seconds": link.down_since_s;);
     }
     if link.sync_refusal == Some(SyncRefusal::EmptyPrimary) {
-        // Basalt's Sentinels fail over when they read this.
+        // A Basalt Sentinel starts a failover when it sees this field in a replica's INFO.
         lines!(text, "master_sync_refused": "empty-primary";);
     }
     if let Some(reason) = link.refused.as_deref().or(link.sync_refusal.map(|_| EMPTY_PRIMARY_ADVICE)) {
-        // A Basalt extension. Redis has no such state, because it continues with diverged data.
+        // This field is a Basalt extension. A Redis replica never refuses to replicate; it continues even with diverged
+        // data.
         lines!(text, "master_link_refused": reason;);
     }
     lines!(text,

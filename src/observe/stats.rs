@@ -82,7 +82,8 @@ counters! {
     /// `command_nanos`.
     nested_commands,
     nested_nanos,
-    /// Multi-slot commands, MULTI blocks and scripts. With several shards, each of them stalls its client's pipeline.
+    /// The number of multi-slot commands, MULTI blocks and scripts. On a node with several shards, such a command
+    /// stalls its client's pipeline.
     coordinated_commands,
     /// Commands forwarded to the shard that owns their keys. `remote_commands_executed` counts those run for another
     /// shard.
@@ -92,29 +93,31 @@ counters! {
     /// shard.
     connections_moved_in,
     connection_moves_cancelled,
-    /// Time slices given to heavy clients that had to wait.
+    /// Time slices given to waiting heavy clients, which are clients with long pipelines or slow commands.
     heavy_slices,
-    /// Segments written by the snapshot's table walk. `snapshot_forced_keys` counts keys written early because they
-    /// were about to change, and `snapshot_bytes` the record bytes.
+    /// Hash table segments written by snapshot scans. `snapshot_forced_keys` counts the keys written ahead of the scan
+    /// because they were about to change. `snapshot_bytes` is the total size of the written records.
     snapshot_walked_segments,
     snapshot_forced_keys,
     snapshot_bytes,
     /// Cross-shard messages of any kind. `batches_sent` counts the batches that carried them.
     messages_sent,
     batches_sent,
-    /// Transactions of this shard's clients: multi-shard commands and MULTI blocks, and anything else that took locks.
+    /// Transactions started by this shard's clients: multi-shard commands, MULTI blocks, and other commands that took
+    /// key locks.
     transactions,
-    /// Check-out attempts that a shard refused because its keys were not immediately available.
+    /// Attempts to lock keys that the owning shard refused because the keys were already locked.
     transactions_refused,
     /// Times that a script fetched undeclared keys from other shards.
     script_fetches,
     /// Scripts that were rolled back and rerun under the whole-node lock.
     scripts_restarted,
-    /// Check-out requests that asked a shard to wait until its keys were available.
+    /// Lock requests that were sent to a shard with the instruction to wait until the keys are free.
     transactions_waited,
     /// Requests of any kind that waited for a lock on this shard.
     lock_waits,
-    /// Times that this shard's slots changed. `keys_moved_in` counts the keys that it received with them.
+    /// The number of times that this shard's set of slots changed. `keys_moved_in` counts the keys that the shard
+    /// received in those changes.
     slot_moves,
     keys_moved_in,
     /// Batches of writes that this shard sent to the journal. `journal_bytes` is their total size.
@@ -122,7 +125,8 @@ counters! {
     journal_bytes,
     /// Calls of `io_uring_enter` or `epoll_wait`.
     ring_enters,
-    /// Times that this shard's executor slept waiting for I/O. `wakeups_sent` counts its wake-ups of other executors.
+    /// The number of times that this shard's executor slept waiting for I/O. `wakeups_sent` counts how often this
+    /// executor woke another executor.
     parks,
     wakeups_sent,
 }
@@ -262,7 +266,8 @@ impl Rate {
     }
 
     fn merge(&mut self, other: &Rate) {
-        // The mean does not depend on sample order, so the shards' ring positions need not match.
+        // Add the samples by index. The two ring buffers may be at different positions, but that does not affect the
+        // mean.
         self.samples.iter_mut().zip(&other.samples).for_each(|(mine, theirs)| *mine += theirs);
     }
 }
@@ -291,8 +296,8 @@ pub(crate) struct ShardStats {
     pub errors: ErrorCounts,
     pub rates: Rates,
     pub latency_tracking: LatencyTracking,
-    /// The statistics per command: `command_count` entries, or empty until the first command so that an inactive shard
-    /// saves the memory.
+    /// The statistics per command. The vector stays empty until the first command runs, to save memory on inactive
+    /// shards. After that it has `command_count` entries.
     commands: Vec<CommandStats>,
     command_count: usize,
 }

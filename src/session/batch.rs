@@ -32,8 +32,8 @@ pub(crate) struct Origin {
     pub tracks: bool,
     /// Whether the command comes from this node's primary.
     pub from_primary: bool,
-    /// Whether the client is heavy (it sends long bursts, see `usage.rs`), so that commands of light clients may
-    /// overtake this one.
+    /// Whether the client is classified as heavy, because it sends long pipelines or slow commands (see `usage.rs`).
+    /// Commands of other clients may then run before this command.
     pub heavy: bool,
     pub routing: Routing,
 }
@@ -59,7 +59,7 @@ pub(crate) struct Request {
 /// The result of executing a request.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Response {
-    /// The end of the reply in `replies`. It starts at the end of the previous reply.
+    /// The position in `Batch::replies` at which this reply ends. The reply starts where the previous reply ends.
     pub end: Mark,
     pub nanoseconds: u64,
     /// The size of the reply, saturating at `u32::MAX`.
@@ -69,7 +69,7 @@ pub(crate) struct Response {
     pub too_large: bool,
     /// Whether the request is waiting for a lock, so that its reply comes in a later batch.
     pub deferred: bool,
-    /// Whether the reply reveals writes that are not on disk yet and must wait for the fsync.
+    /// Whether the reply depends on writes that are not on disk yet. Such a reply is sent only after the next fsync.
     pub reply_needs_fsync: bool,
 }
 
@@ -85,7 +85,7 @@ pub(crate) enum Verdict {
     Runs,
     /// A watched key has changed.
     WatchFailed,
-    /// The node's state forbids the block. Holds the error for EXEC.
+    /// The node's current state does not allow the MULTI block to run. Holds the error reply for EXEC.
     Refused(Error),
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct Batch {
     pub replies: Out,
     pub responses: Vec<Response>,
     pub block: Option<Box<Block>>,
-    /// For a script's batch, the name of its ACL user if that user is restricted.
+    /// If the batch comes from a script that runs as a restricted ACL user, the name of that user.
     pub user: Option<Box<str>>,
 }
 
@@ -176,8 +176,8 @@ impl Batch {
         Args::new(data, spans, &self.large_args[request.first_large_arg..])
     }
 
-    /// Calls `execute` for each request in `which`. It must write one reply and return the result. All earlier requests
-    /// must have been executed.
+    /// Calls `execute` for each request in the index range `which`. The callback must write exactly one reply and
+    /// return a `Response`. All requests before that range must already have been executed.
     pub(crate) fn execute(
         &mut self,
         which: Range<usize>,

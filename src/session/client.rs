@@ -30,7 +30,7 @@ use crate::transaction::watch::{WatchList, Watched};
 #[derive(Default)]
 pub(crate) struct Input {
     pub parser: Parser,
-    /// The bytes of an incomplete command, or of commands that wait for the client to resume.
+    /// Input that has not been executed yet: an incomplete command, or commands received while the client is paused.
     pub bytes: QueryBuffer,
     /// The length of the command at the front of `bytes`, if it is already parsed.
     pub parsed: Option<usize>,
@@ -59,7 +59,7 @@ impl PauseReason {
     pub(crate) const OUTPUT: PauseReason = PauseReason(1 << 3);
     /// CLIENT PAUSE is in effect.
     pub(crate) const PAUSE: PauseReason = PauseReason(1 << 4);
-    /// The client has used up its share of this tick.
+    /// The client has used up its execution budget for this event loop iteration.
     pub(crate) const TURN: PauseReason = PauseReason(1 << 5);
     /// No more input is read. The connection closes once its replies are sent.
     pub(crate) const ENDING: PauseReason = PauseReason(1 << 6);
@@ -73,11 +73,11 @@ impl PauseReason {
     pub(crate) const LEAVING: PauseReason = PauseReason(1 << 10);
     /// Eviction must free memory for the next command.
     pub(crate) const MEMORY: PauseReason = PauseReason(1 << 11);
-    /// The next command reads data that the primary's stream may be about to change.
+    /// The client's next command reads data that pending replicated writes from the primary may change.
     pub(crate) const STREAM: PauseReason = PauseReason(1 << 12);
     /// The connection is about to move to another shard.
     pub(crate) const MOVING: PauseReason = PauseReason(1 << 13);
-    /// The client is heavy (it sends long bursts) and is waiting for a time slice.
+    /// The client is classified as heavy (long pipelines or slow commands) and is waiting for its next time slice.
     pub(crate) const SLICE: PauseReason = PauseReason(1 << 14);
     /// A command is in progress and has not replied yet.
     pub(crate) const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
@@ -145,7 +145,7 @@ pub(crate) struct MultiState {
     pub transaction: Option<usize>,
     /// The keys that the next EXEC depends on.
     pub watched: WatchList,
-    /// The keys that the running EXEC depended on.
+    /// The keys that were watched when the running EXEC started. They are unwatched after it finishes.
     pub unwatch_after: Vec<Watched>,
 }
 
@@ -160,7 +160,7 @@ pub(crate) struct Blocked {
     pub keys: Range<usize>,
     pub until_ms: Option<u64>,
     pub at_timeout: TimeoutReply,
-    /// The index of an argument that names an additional key, which is needed when the command is served.
+    /// The index of an argument that names a key which the command does not wait for, but needs when it is unblocked.
     pub extra_key: Option<usize>,
     /// The command's ID on the control executor, if it waits there for replica acknowledgements.
     pub ack_wait_id: Option<u64>,
@@ -168,13 +168,14 @@ pub(crate) struct Blocked {
     pub nanoseconds: u64,
 }
 
-/// Which other shards hold back a client's forwarded commands.
+/// The shards on which a client's forwarded commands are paused, because the client is not reading its replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum HeldBackOn {
     #[default]
     Nowhere,
     Everywhere,
-    /// Every shard except the given one, which owes the reply at the head of the queue and must keep running.
+    /// All shards except the given shard. That shard must keep running the client's commands, because the client's
+    /// oldest pending reply comes from it.
     NotOn(ExecutorId),
 }
 
@@ -195,9 +196,9 @@ pub(crate) struct Output {
     pub ready: Out,
     /// Whether the replies in `ready` reveal writes that are not on disk yet and must wait for the fsync.
     pub reply_needs_fsync: bool,
-    /// Replies that are held until everything before the given position is on disk.
+    /// A write log position, and the replies that may be sent only once the log is on disk up to that position.
     pub awaiting_fsync: Option<Box<(u64, Out)>>,
-    /// Output to send after the reply of the running task.
+    /// Push messages that are delayed until the client's running command has replied.
     pub held: Option<Box<Out>>,
     /// Whether the reply to the running command is suppressed.
     pub muted: bool,
@@ -213,8 +214,8 @@ pub(crate) struct Output {
     pub held_back: HeldBackOn,
     /// The time at which the output exceeded the soft limit.
     pub over_soft_limit: Option<Instant>,
-    /// Whether invalidations were dropped because the client is not reading. Once it catches up, all its keys are
-    /// invalidated.
+    /// Whether invalidation messages were dropped because the client was not reading its output. When the client reads
+    /// again, it is sent an invalidation of all keys.
     pub missed_invalidations: bool,
     /// The memory of eviction notifications for this client that have not been sent yet.
     pub uncounted: Uncounted,
@@ -246,11 +247,12 @@ pub(crate) struct Client {
     pub tracks: bool,
     /// The cluster routing flags of the latest command.
     pub routing: Routing,
-    /// Whether the client has sent a write, so that WAIT has something to wait for.
+    /// Whether the client has sent a write command. WAIT uses this flag.
     pub wrote: bool,
     /// Whether the client has disconnected and is kept only until its MULTI block finishes.
     pub disconnected: bool,
-    /// The PSYNC arguments and capabilities of a client that is about to be handed over as a replica.
+    /// Set when the client has sent PSYNC and its connection is about to move to the control executor. Holds the PSYNC
+    /// arguments and the replica's capabilities.
     pub replica_handover: Option<Box<(OwnedArgs, ReplicaCapabilities)>>,
 }
 
@@ -323,9 +325,10 @@ impl Client {
         }
     }
 
-    /// Returns whether the client's commands yield to those of other clients. A primary's stream is never heavy.
-    /// Neither is a tracking client, because an invalidation could overtake the reply to a read in an interrupted
-    /// batch.
+    /// Returns whether the client is heavy, which gives its commands a lower priority than other clients' commands.
+    ///
+    /// The replication stream from a primary is never heavy. A client with CLIENT TRACKING is never heavy either: if
+    /// its batch were interrupted, an invalidation could arrive before the reply to the read that it invalidates.
     #[inline]
     pub(crate) fn is_heavy(&self) -> bool {
         self.traffic.usage.is_heavy() && !self.session.modes.from_primary && self.tracking.is_none()
@@ -352,7 +355,8 @@ impl Client {
         !self.session.no_touch || commands.get(id).name == "touch"
     }
 
-    /// Ends the effect of CLIENT CACHING after a command, unless that is a CLIENT command or is inside MULTI.
+    /// Clears the CLIENT CACHING flag after a command. The flag stays set after a CLIENT subcommand, and while commands
+    /// are queued in MULTI.
     pub(crate) fn end_caching(&mut self, commands: &Commands, id: Option<CommandId>) {
         let Some(settings) = &mut self.tracking else { return };
         if settings.caching
@@ -364,7 +368,8 @@ impl Client {
         }
     }
 
-    /// Captures the routing flags for a newly arrived command, so that they stay fixed while it waits.
+    /// Copies the session's ASKING and READONLY flags for a newly arrived command. The command keeps these values even
+    /// if it runs later.
     #[inline]
     pub(crate) fn begin_routing(&mut self) {
         self.routing =
@@ -397,8 +402,8 @@ impl Client {
         self.output.ready.len() + self.output.replies.stashed_bytes()
     }
 
-    /// Appends an out-of-band message. `hard_limit` is the output limit in bytes, or 0 for none. Returns whether the
-    /// caller must add the client to the flush list.
+    /// Appends a push message to the client's output. `hard_limit` is the output buffer limit in bytes, or 0 for no
+    /// limit. Returns true if the caller must add the client to the list of clients to flush.
     pub(crate) fn push(&mut self, message: &Out, hard_limit: u64) -> bool {
         if self.output.overflowed || self.paused_by.has(PauseReason::ENDING) {
             return false;
@@ -433,7 +438,8 @@ impl Client {
     /// Restores the state of a new connection, for RESET.
     pub(crate) fn reset(&mut self, users: &Users) {
         self.identity.name.clear();
-        // As in Redis, RESET ends CLIENT REPLY OFF and gets a reply, unless CLIENT REPLY SKIP applies to it.
+        // As in Redis, RESET cancels CLIENT REPLY OFF, so RESET itself gets a reply. A preceding CLIENT REPLY SKIP
+        // still suppresses that reply.
         self.output.muted &= self.session.reply_mode != ReplyMode::Off;
         self.session = Session { modes: self.session.modes, ..Session::new(users) };
     }

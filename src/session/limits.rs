@@ -14,5 +14,5 @@ pub const KEEP_BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum number of output buffers and batches kept for reuse.
 pub const SPARE_BUFFERS: usize = 128;
 
-/// The number of sweeps that together visit every client once. There are ten sweeps per second.
+/// The client table is checked in this many parts, one part per periodic sweep. There are ten sweeps per second.
 pub(crate) const SWEEP_PARTS: usize = 10;

@@ -26,7 +26,8 @@ use crate::acl::{User, Users};
 use crate::commands::clients::ReplyMode;
 use crate::resp::Proto;
 
-/// Modes that take a client's commands off the direct execution path. All are false for nearly every client.
+/// Session states in which commands need special handling instead of the fast path. For nearly every client, all fields
+/// are false.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Modes {
     /// Whether commands are being queued after MULTI.
@@ -44,7 +45,8 @@ impl Modes {
     }
 }
 
-/// The flags that determine a command's redirection in cluster mode. They travel with the command.
+/// The client flags that determine how a command is redirected in cluster mode. They are sent along with a command that
+/// is forwarded to another shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Routing(u8);
 
@@ -66,8 +68,8 @@ impl Routing {
     }
 }
 
-/// The context that commands run in. `U` is the user: the shard's own copy, or the user's name while the session moves
-/// between shards.
+/// The context that a client's commands run in. `U` is the type of the ACL user. It is normally a reference to the
+/// shard's copy of the user, and is the user's name while the session moves between shards.
 pub(crate) struct Session<U = Rc<User>> {
     pub database: usize,
     pub proto: Proto,

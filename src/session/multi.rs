@@ -19,14 +19,14 @@ pub(crate) struct Multi {
     pub needs: Needs,
 }
 
-/// The resources that a block needs, from least to most.
+/// What a MULTI block must have access to while it runs. The variants are ordered from least to most demanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Needs {
     /// Only the keys that its commands name.
     Keys,
     /// State on the client's own shard.
     HomeShard,
-    /// Replies from other shards while the locks are held.
+    /// Replies from other shards, which the MULTI block must wait for while it holds its key locks.
     RemoteReplies,
     /// The whole keyspace.
     Everything,
@@ -77,27 +77,30 @@ impl Needs {
 pub(crate) struct Running {
     pub batch: Box<Batch>,
     pub next: usize,
-    /// The combined traits of all commands in the block.
+    /// The combined flags of all commands in the MULTI block.
     pub traits: CombinedFlags,
     /// The transaction that holds the block's locks.
     pub transaction: Option<usize>,
-    /// Whether the whole keyspace is locked and remote keys are fetched for a few commands at a time.
+    /// Whether the MULTI block locks the whole keyspace and fetches keys from other shards as it runs, for a few
+    /// commands at a time.
     pub fetches: bool,
     /// The index of the first command whose keys are not yet fetched or known to be local.
     pub fetched: usize,
-    /// Whether the block has not started, and its keys are being fetched to check which are present in a migrating or
-    /// importing slot.
+    /// Whether the MULTI block is still in its preliminary check. For a slot that is migrating or importing, the
+    /// block's keys are first fetched to find out which of them exist on this node.
     pub is_probing: bool,
     pub started: u64,
     /// Push messages to send after the EXEC reply.
     pub deferred_pushes: Out,
     /// The writes that the block propagates.
     pub log: LogBlock,
-    /// Set in cluster mode once a block that may write has had to wait.
+    /// In cluster mode, set once a MULTI block that may write has been suspended. The node could lose the block's slot
+    /// during the wait.
     pub tentative: Option<Tentative>,
 }
 
-/// Tracks a block's reply, which becomes invalid if the node loses the block's slot before the block ends.
+/// The slot and reply position of a running MULTI block in cluster mode. The reply becomes invalid if the node loses
+/// the slot before the block finishes.
 #[derive(Clone, Copy)]
 pub(crate) struct Tentative {
     pub slot: u16,
@@ -120,7 +123,7 @@ impl Multi {
         self.failed = true;
     }
 
-    /// Returns the combined traits of all queued commands.
+    /// Returns the combined flags of all queued commands.
     pub(crate) fn traits(&self) -> CombinedFlags {
         self.traits
     }

@@ -8,8 +8,9 @@
 //! 3. A shard with clearly fewer connections than the mean receives more, unless that would overload it.
 //! 4. A saturated shard moves its lightest connections to shards that are clearly less busy.
 //!
-//! For hysteresis, rules 2 and 3 load a target only up to [`COMFORTABLE`], or to [`EVEN_GAP`] above the source, while
-//! rule 4 starts only at [`SATURATED`] and [`UNEVEN_GAP`]. Loads are fractions of one executor's time.
+//! For hysteresis, rules 2 and 3 load a target only up to [`MAX_TARGET_LOAD`], or to [`BALANCED_LOAD_GAP`] above the
+//! source, while rule 4 starts only at [`SATURATED_LOAD`] and [`UNBALANCED_LOAD_GAP`]. Loads are fractions of one
+//! executor's time.
 
 use std::cell::Cell;
 
@@ -17,14 +18,14 @@ const COMFORTABLE: f64 = 0.7;
 const SATURATED: f64 = 0.9;
 const EVEN_GAP: f64 = 0.1;
 const UNEVEN_GAP: f64 = 0.25;
-/// The largest fraction of the load gap between two shards that one move may transfer. A heavier connection would only
-/// reverse the imbalance.
+/// A connection is moved only if its load is at most this fraction of the load difference between the two shards.
+/// Moving a busier connection would just reverse the imbalance.
 const MAX_GAP_FRACTION: f64 = 0.75;
 /// The maximum number of moves per plan. Further moves wait for the next round.
 pub(crate) const MAX_MOVES_PER_ROUND: usize = 512;
 
-/// The score lost for a sample on another shard. A sample on the leading shard adds 1, so the score rises only if over
-/// three quarters of the samples agree.
+/// The amount subtracted from the affinity score when a sampled key is not on the currently leading shard. A key on the
+/// leading shard adds 1, so the score rises only if more than three quarters of the sampled keys are on that shard.
 const MISS_PENALTY: u8 = 3;
 const HOME_SCORE: u8 = 32;
 const MAX_SCORE: u8 = 64;
@@ -32,11 +33,11 @@ const MAX_SCORE: u8 = 64;
 /// The per-client state used to choose the client's shard.
 #[derive(Default)]
 pub(crate) struct Placement {
-    /// Whether the client never moves, because it chose its shard, is in-process, or is the target of CLIENT TRACKING
-    /// REDIRECT.
+    /// Whether the client must stay on its current shard. This applies if the client connected to that shard's own
+    /// port, is an in-process client, or is the target of CLIENT TRACKING REDIRECT.
     pub pinned: Cell<bool>,
     pub affinity: Cell<Affinity>,
-    /// Sampled command time since `weighed_ms`.
+    /// The sampled execution time of the client's commands since the last load estimate, in microseconds.
     pub sampled_us: Cell<u32>,
     /// The time of the last load estimate. `weighed_commands` is the client's command count at that time.
     pub weighed_ms: u64,
@@ -82,7 +83,8 @@ pub(crate) struct Candidate<Id> {
     pub load: f64,
     /// The shard that owns most of the connection's keys.
     pub home: Option<usize>,
-    /// Whether the connection has not moved recently, which rules 2 and 4 require.
+    /// Whether the connection has not moved recently. Only such connections are moved to follow their keys or to
+    /// relieve a saturated shard.
     pub is_settled: bool,
 }
 
@@ -117,8 +119,8 @@ impl<Id: Copy> Plan<Id> {
     fn follow_keys(&mut self, candidates: &mut Vec<Candidate<Id>>) {
         self.move_candidates(candidates, |plan, candidate| {
             let home = candidate.home.filter(|home| *home != plan.own && *home < plan.shards.len())?;
-            // If the home shard has no connections and its load is mostly this connection's commands, the move cannot
-            // overload it and saves the cross-shard hops.
+            // Always allow the move if the shard that owns the keys has no connections and its load comes mostly from
+            // this connection. That shard already does the work, and the move saves the cross-shard messages.
             let is_main_user = plan.shards[home].connections == 0 && candidate.load >= plan.shards[home].busy;
             (candidate.is_settled && (is_main_user || plan.has_room(home, candidate.load))).then_some(home)
         });
@@ -192,9 +194,11 @@ impl<Id: Copy> Plan<Id> {
 mod tests {
     use super::*;
 
-    /// Runs placement rounds until nothing moves, which must take at most eight rounds, and returns the connection
-    /// count per shard. `groups` holds (count, shard, load, home), and `base` is each active shard's load from other
-    /// shards' clients.
+    /// Runs placement rounds until no connection moves, and returns the number of connections per shard. Fails if that
+    /// takes more than eight rounds.
+    ///
+    /// `base` is each active shard's load from other shards' clients. Each element of `groups` describes identical
+    /// connections: their count, their current shard, their load, and the shard that owns their keys.
     fn settle(base: &[f64], groups: &[(usize, usize, f64, Option<usize>)]) -> Vec<usize> {
         let mut all: Vec<_> =
             groups.iter().flat_map(|&(count, shard, load, home)| vec![(shard, load, home); count]).collect();

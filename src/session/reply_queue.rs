@@ -12,13 +12,14 @@ use std::ops::Range;
 use crate::resp::{Mark, Out};
 use crate::runtime::ExecutorId;
 
-/// The stash size above which released replies are removed from its front.
+/// The size at which the buffer of out-of-order replies is compacted, by removing the replies that were already output.
 const COMPACT_BYTES: usize = 256 * 1024;
 
 enum Slot {
     /// Awaiting a reply from shard `on`. `bytes` is the request size, and `muted` means that the reply is discarded.
     Waiting { on: ExecutorId, muted: bool, bytes: usize },
-    /// A reply in the stash. Its positions are absolute, so they stay valid after compaction.
+    /// A finished reply that waits in the `stash` buffer for earlier replies. `start` and `end` are absolute positions,
+    /// so they stay valid when the buffer is compacted.
     Ready { start: Mark, end: Mark },
 }
 
@@ -28,11 +29,12 @@ pub(crate) struct Replies {
     /// Sequence number of the first slot.
     head: u32,
     stash: Out,
-    /// The absolute position of the stash's front: the amount that compaction has dropped.
+    /// The total amount that compaction has removed from the front of `stash`. Subtracting it from an absolute position
+    /// gives a position in `stash`.
     dropped: Mark,
     /// Push messages in the stash, keyed by the sequence number of the reply that they follow.
     pushes: BTreeMap<u32, Vec<Range<Mark>>>,
-    /// Whether the queue may contain a key command, as opposed to only PUBLISH replies.
+    /// Whether the queue may contain the reply to a command on keys. It is false if only PUBLISH replies are pending.
     awaits_key_command: bool,
     /// The total size of the commands whose replies are pending.
     awaited_bytes: usize,
@@ -60,7 +62,7 @@ impl Replies {
         self.head.wrapping_add(self.slots.len() as u32)
     }
 
-    /// Marks [`Replies::next_sequence`] as used by a reply that was written straight into the output.
+    /// Consumes one sequence number for a reply that bypassed the queue and was written directly to the output.
     pub(crate) fn skip_sequence(&mut self) {
         if self.slots.is_empty() {
             self.head = self.head.wrapping_add(1);
@@ -106,7 +108,7 @@ impl Replies {
         self.awaited_bytes
     }
 
-    /// Returns the shard that owes the reply at the head of the queue.
+    /// Returns the shard from which the oldest pending reply is expected.
     pub(crate) fn first_awaited(&self) -> Option<ExecutorId> {
         match self.slots.front() {
             Some(Slot::Waiting { on, .. }) => Some(*on),
@@ -119,7 +121,7 @@ impl Replies {
         self.awaits_key_command
     }
 
-    /// Writes a reply to the stash, after the pending replies.
+    /// Buffers a finished reply that cannot be sent yet, because replies to earlier commands are still pending.
     pub(crate) fn stash<R>(&mut self, write: impl FnOnce(&mut Out) -> R) -> R {
         debug_assert!(!self.slots.is_empty(), "the queue is empty; write to the output");
         let start = self.stash_end();
@@ -128,7 +130,7 @@ impl Replies {
         result
     }
 
-    /// Drops the stashed replies that follow the first `slots` slots.
+    /// Discards buffered replies from the end of the queue until the queue's length is `slots`.
     pub(crate) fn unstash(&mut self, slots: usize) {
         while self.slots.len() > slots
             && let Some(Slot::Ready { start, .. }) = self.slots.back()
@@ -138,8 +140,8 @@ impl Replies {
         }
     }
 
-    /// Delivers the reply for `sequence`, which is `range` of `from`, and moves all replies that are now in order to
-    /// `out`. Returns false if the reply is muted.
+    /// Accepts the reply with number `sequence`, which occupies `range` in the buffer `from`. Then moves every reply
+    /// that has no pending predecessor to `out`. Returns false if the reply was suppressed and therefore discarded.
     pub(crate) fn answer(&mut self, sequence: u32, from: &Out, range: Range<Mark>, out: &mut Out) -> bool {
         let index = sequence.wrapping_sub(self.head) as usize;
         let Some(Slot::Waiting { muted, bytes, .. }) = self.slots.get(index) else {
@@ -185,8 +187,8 @@ impl Replies {
     fn release(&mut self, out: &mut Out) {
         while let Some(Slot::Ready { start, end }) = self.slots.front() {
             let range = relative_to(*start, self.dropped)..relative_to(*end, self.dropped);
-            // Move large values out instead of copying them. The stash may live long, and would count them as pending
-            // output after the client has read them.
+            // Move large values to the output instead of copying them. If the stash kept its copies, they would still
+            // count as pending output after the client has read them.
             out.take_range(&mut self.stash, range);
             self.pop(out);
         }
@@ -282,7 +284,7 @@ mod tests {
         for _ in 0..100 {
             replies.stash(|stash| stash.attach(value.clone()));
             assert_eq!(replies.stashed_bytes(), value.len());
-            // The queue never runs empty.
+            // Reserve another reply first, so that the queue never becomes empty.
             let next = replies.wait(1, false);
             replies.answer(awaited, &Out::default(), Mark::default()..Mark::default(), &mut out);
             assert_eq!(replies.stashed_bytes(), 0);
@@ -309,7 +311,8 @@ mod tests {
     #[derive(Clone, Debug)]
     struct Step {
         kind: Kind,
-        /// The offsets of attachments in the reply. They may coincide, or lie at its very start or end.
+        /// The offsets in the reply at which separately stored large values are inserted. Offsets may repeat, and may
+        /// be at the very start or end of the reply.
         attached: Vec<usize>,
         /// The number of replies that arrive in one batch after this step.
         answers: usize,

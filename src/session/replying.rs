@@ -61,8 +61,8 @@ impl ClientTable {
         self.with_client(socket, |clients, client| clients.resume(commands, client, reason));
     }
 
-    /// Finishes a command that replied from a task or a transaction: releases the pushes that were held for its reply,
-    /// and ends CLIENT CACHING.
+    /// Finishes a command whose reply was written asynchronously by a task or a transaction. Outputs the push messages
+    /// that were delayed until that reply, and clears the CLIENT CACHING flag.
     #[cold]
     fn after_delayed_reply(&mut self, commands: &Commands, client: &mut Client, reason: PauseReason) {
         if let Some(held) = client.output.held.take() {
@@ -89,8 +89,8 @@ impl ClientTable {
         }
     }
 
-    /// Stops executing a client's commands and closes it once its replies are sent. Further input is read and dropped,
-    /// because closing a socket with unread bytes would discard the last replies.
+    /// Stops executing a client's commands, and closes the connection once all replies are sent. Until then, input is
+    /// read and discarded, because closing a socket with unread input could lose the last replies.
     pub(crate) fn end(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::ENDING);
         self.mark_for_flush(client);
@@ -104,8 +104,8 @@ impl ClientTable {
         self.end(client);
     }
 
-    /// Starts the handover of a client that sent PSYNC or SYNC. Its earlier commands have all been answered, and this
-    /// shard sends it no further replies.
+    /// Starts moving a client that sent PSYNC or SYNC to the control executor. All of the client's earlier commands
+    /// have been answered, and this shard sends the client no further replies.
     pub(crate) fn hand_over(&mut self, client: &mut Client, args: &Args<'_>, capabilities: ReplicaCapabilities) {
         client.replica_handover = Some(Box::new((args.to_owned(), capabilities)));
         client.paused_by.add(PauseReason::LEAVING);

@@ -23,7 +23,7 @@ pub(crate) struct ClientTable {
     throttled: Vec<SocketId>,
     /// The index at which the next sweep starts.
     sweep_from: usize,
-    /// The index at which the next placement round starts.
+    /// The index of the first client whose load the next connection placement round estimates.
     weigh_from: usize,
     spare_outputs: Vec<Out>,
 }
@@ -85,7 +85,8 @@ impl ClientTable {
         }
     }
 
-    /// Iterates over the next of [`SWEEP_PARTS`] parts of the table.
+    /// Iterates over the next fraction of the clients for periodic checks. [`SWEEPS_PER_FULL_PASS`] calls cover the
+    /// whole table.
     pub(crate) fn sweep(&mut self) -> impl Iterator<Item = &mut Connection> {
         let limit = self.connections.len().div_ceil(SWEEP_PARTS);
         next_part(&mut self.connections, &mut self.sweep_from, limit)
@@ -116,7 +117,7 @@ impl ClientTable {
         }
     }
 
-    /// Adds clients that [`Client::push`] has already marked as queued to the flush list.
+    /// Adds clients to the flush list. [`Client::push`] must already have set their `queued` flag.
     pub(crate) fn flush_later(&mut self, sockets: impl IntoIterator<Item = SocketId>) {
         self.to_flush.extend(sockets);
     }
@@ -195,8 +196,8 @@ impl ClientTable {
         self.spare_outputs.pop().unwrap_or_default()
     }
 
-    /// Keeps a buffer for reuse. A buffer that grew because of eviction is dropped instead, because it would then count
-    /// against `maxmemory`.
+    /// Keeps an output buffer for reuse. A buffer that grew to hold eviction notifications is freed instead, because
+    /// its memory would otherwise start to count against `maxmemory`.
     #[inline]
     pub(crate) fn recycle(&mut self, mut buffer: Out) {
         let is_wanted = self.spare_outputs.len() < SPARE_BUFFERS && buffer.uncounted.is_empty();

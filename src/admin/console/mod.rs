@@ -17,7 +17,8 @@ use super::sample::frame::{Frame, Panel, Point, Row, Stat, Topic};
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// The maximum number of samplers. Beyond it, the least recently active user loses their history.
+/// The maximum number of users that have a sampler. When the limit is reached, the sampler of the least recently active
+/// user is dropped.
 const MAX_USERS: usize = 16;
 
 /// Returns the content type and body of the static file at `path`.

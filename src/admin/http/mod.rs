@@ -28,7 +28,8 @@ use crate::shard::{InProcess, OpenNode};
 use connections::{Connections, DeadlineSocket, MAX_CONNECTIONS, Slot};
 use message::{Credentials, METHOD_NOT_ALLOWED, NOT_FOUND, OK, Request, Response, UNAUTHORIZED, UNAVAILABLE};
 
-/// The file descriptors that all connections can use. Each connection has a socket and a socket pair.
+/// The maximum number of file descriptors that HTTP connections use. Each connection needs three: its own socket, and a
+/// socket pair to the node.
 pub(crate) const MAX_FILES: u64 = 3 * MAX_CONNECTIONS as u64;
 /// The maximum lifetime of a connection, from accept to close. It equals Prometheus's default scrape timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,8 +71,8 @@ fn accept(
     let (socket, peer) = listener.accept()?;
     let peer = peer.as_socket().ok_or(io::ErrorKind::Unsupported)?;
     net::prepare_tcp(&socket, Duration::ZERO);
-    // Use the address from `accept`: a socket that was reset has no peer address, and a client without an address
-    // counts as local.
+    // Use the peer address that `accept` returned. Querying the socket gives no address after a reset, and a client
+    // without an address would be treated as local.
     let ends = net::Endpoints { peer: Some(peer), ..net::endpoints(&socket) };
     let exchange = Exchange { slot: connections.admit(socket, peer.ip()), ends, config: node.config(), node, console };
     let serve = move || match exchange.serve() {
@@ -127,11 +128,11 @@ impl Exchange {
     /// credentials.
     fn log_in(&self, request: &Request) -> io::Result<Option<Client>> {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-        // Guard against DNS rebinding. Scrapers do use DNS names, so a node with protected mode off still serves them
-        // its metrics, which contain no user data.
+        // Requests that use a DNS name are restricted, to prevent DNS rebinding. `/metrics` is exempt if protected mode
+        // is off, because scrapers use DNS names and metrics contain no user data.
         let is_public = !self.config.protected_mode && request.path == METRICS_PATH;
-        // Without a plaintext port, client certificates or Unix socket permissions may be the only protection for the
-        // data.
+        // With `port 0`, client certificates or Unix socket permissions may be the only protection for the data. The
+        // console must not offer a way around that protection.
         let has_certificate = self.config.metrics_tls && self.config.tls_auth_clients == TlsAuthClients::Yes;
         let is_bypass = self.config.port == 0 && !has_certificate && request.path != METRICS_PATH;
         let open_node = if is_bypass || (request.by_dns_name && !is_public) {

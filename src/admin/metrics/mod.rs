@@ -58,7 +58,7 @@ pub(super) fn scrape(client: &mut Client) -> io::Result<String> {
 struct Scrape<'a> {
     client: &'a mut Client,
     out: Exposition,
-    /// Whether each command succeeded, keyed by its name in ACL rules.
+    /// Whether each command of this scrape succeeded. The key is the command's name as written in ACL rules.
     succeeded: BTreeMap<&'static str, bool>,
 }
 
@@ -90,7 +90,8 @@ impl Scrape<'_> {
                 self.out.gauge(name, "Fields of INFO, as labels.", &labels(fields, info), 1.0);
             }
         }
-        // INFO leaves out empty databases, but the sum of an empty node's keys should be 0, not absent.
+        // INFO omits empty databases. Report db0 with zero keys anyway, so that summing the key counts of an empty node
+        // gives 0 instead of no value.
         if info.contains_key("role") && !info.contains_key("db0") {
             self.info_line("db0", "keys=0,expires=0", info);
         }

@@ -40,7 +40,8 @@ pub(super) struct Lines {
     pub metrics: &'static [Metric],
 }
 
-/// How the name of an INFO line becomes a label: not at all, or as the named label, with or without the line's prefix.
+/// Whether the name of an INFO line, such as `cmdstat_get`, becomes a Prometheus label, and whether the label's value
+/// keeps the line's prefix. The variants hold the label's name.
 pub(super) enum Key {
     None,
     WithoutPrefix(&'static str),
@@ -213,7 +214,7 @@ pub(super) const INFO: &[Metric] = &[
     gauge("sentinel_simulate_failure_flags", "redis_sentinel_simulate_failure_flags"),
 ];
 
-/// Fields of a replica's INFO, with the labels [`PRIMARY`].
+/// The metrics about a replica's link to its primary. Each metric is labelled with the primary's host and port.
 pub(super) const LINK: &[Metric] = &[
     gauge("master_link_status", "redis_master_link_up"),
     gauge("master_last_io_seconds_ago", "redis_master_last_io_seconds_ago"),

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::frame::{Panel, Row, bytes, count, printable};
 use super::{Client, Failure, Fields, InfoSnapshot, MAX_ROWS, bulk, query};
 
-/// Above this number, clients are counted but not listed. A shard describes all its connections without yielding, and
-/// the list must fit in one reply.
+/// The maximum number of connected clients for which the sampler runs CLIENT LIST. The limit exists because CLIENT LIST
+/// blocks each shard while it formats its connections, and because the reply size is limited.
 const MAX_LISTED_CLIENTS: f64 = 1500.0;
 
 #[derive(Default)]

@@ -8,7 +8,7 @@ const MAX_TEXT_BYTES: usize = 120;
 
 #[derive(Clone, Default)]
 pub(crate) struct Frame {
-    /// Role, port, version, uptime.
+    /// The node's role, port, version and uptime, as texts for the header line.
     pub summary: Vec<String>,
     pub stats: Vec<Stat>,
     /// The chart points, oldest first.
@@ -30,7 +30,7 @@ pub(crate) struct Point {
     /// The time of the sample on the node's clock.
     pub unix_ms: u64,
     pub operations: f64,
-    /// Upper bounds of p50, p99 and p99.9; `None` if no command ran.
+    /// The upper bounds of the p50, p99 and p99.9 latencies in microseconds, or `None` if no command ran.
     pub latency_us: Option<[u64; 3]>,
 }
 
@@ -155,6 +155,6 @@ fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
         unit += 1;
     }
     let decimals = usize::from(unit > 0 && number < 100.0);
-    // The sum of no floats is negative zero, so `abs` avoids printing "-0".
+    // Summing an empty iterator of floats gives -0.0. `abs` prevents that from being printed as "-0".
     format!("{:.decimals$}{}", number.abs(), units[unit])
 }

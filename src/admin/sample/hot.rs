@@ -9,9 +9,10 @@ use super::frame::{Panel, Row, age, percent, printable, share};
 use super::{Client, Failure, InfoSnapshot, MAX_ROWS, Reply, bulk, entry, items, number, pairs, query};
 use crate::slots::slot_of;
 
-/// The number of samples between one-second HOTKEYS runs. Each command costs slightly more during a run.
+/// The sampler starts a one-second HOTKEYS run once per this number of samples. Runs are spaced out because they slow
+/// down every command slightly.
 const SAMPLES_PER_RUN: u64 = 10;
-/// The maximum age at which the result of another viewer's run is reused.
+/// The maximum age in seconds of a HOTKEYS result from another viewer that is reused instead of starting a new run.
 const FRESH_SECONDS: f64 = 9.0;
 /// The approximate number of commands that one run should sample. It determines the sample ratio.
 const SAMPLED_COMMANDS: f64 = 5000.0;
@@ -54,8 +55,8 @@ impl HotKeySampler {
         Ok(())
     }
 
-    /// Starts a run that ranks keys by traffic. In a short run ranked by time, one preempted command could make a cold
-    /// key the hottest.
+    /// Starts a HOTKEYS run that ranks keys by network traffic. Ranking by CPU time is unreliable in a short run: a
+    /// single preempted command could put a rarely used key at the top.
     fn start(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<(), Failure> {
         let ratio = (now.number("instantaneous_ops_per_sec") / SAMPLED_COMMANDS).max(1.0) as u32;
         let command = format!("HOTKEYS START METRICS 1 NET COUNT 64 DURATION 1 SAMPLE {ratio} BACKGROUND");

@@ -26,7 +26,7 @@ struct Usage {
 pub(super) struct Memory {
     database: u32,
     cursor: u64,
-    /// The usage per type of each page, newest first.
+    /// The key count and memory usage per data type for each recent SCAN page, newest page first.
     pages: VecDeque<[Usage; Kind::ALL.len()]>,
 }
 

@@ -25,11 +25,11 @@ use crate::resp::reply::Reply;
 const MAX_ROWS: usize = 8;
 /// The maximum number of samples in the charts.
 const MAX_POINTS: usize = 120;
-/// The number of shards per second of sampling interval. Every shard takes part in a sample, so a node with more shards
-/// is sampled less often.
+/// The sampling interval grows by one second for each group of this many shards. Large nodes are sampled less often
+/// because every sample involves every shard.
 const SHARDS_PER_SECOND: usize = 4;
-/// The number of missed intervals after which the sampler resets. Otherwise the average over the pause would be shown
-/// as current.
+/// The sampler discards its state after this number of intervals without a sample. Otherwise it would show rates
+/// averaged over the whole gap as if they were current.
 const MAX_MISSED_SAMPLES: u32 = 15;
 /// The number of samples between refreshes of the client and memory panels.
 const SLOW_REFRESH_SAMPLES: u64 = 5;
@@ -80,8 +80,8 @@ impl Sampler {
         if self.before.as_ref().is_some_and(|before| before.text("run_id") != now.text("run_id")) {
             *self = Sampler::default();
         }
-        // Advance the counter first: if one of the occasional queries below breaks the connection, the next sample
-        // skips that query.
+        // Increment the sample counter before querying. If one of the periodic queries below breaks the connection, the
+        // next sample then does not repeat that query.
         let turn = self.samples;
         self.samples += 1;
         if turn == 1 || turn.is_multiple_of(SLOW_REFRESH_SAMPLES) {
@@ -143,8 +143,8 @@ fn query<A: AsRef<[u8]>>(client: &mut Client, words: &[A]) -> Result<Reply, Fail
     }
 }
 
-/// Splits a failure into a connection error (outer), which aborts the sample, and an error reply (inner), which a panel
-/// shows.
+/// Separates the two kinds of failure. The outer error is a connection error, which aborts the sample. The inner error
+/// is an error reply, which is shown in a panel.
 fn split_failure<T>(result: Result<T, Failure>) -> io::Result<Result<T, String>> {
     match result {
         Ok(value) => Ok(Ok(value)),
@@ -157,7 +157,7 @@ fn panel(result: Result<Panel, Failure>) -> io::Result<Panel> {
     Ok(split_failure(result)?.unwrap_or_else(Panel::with_note))
 }
 
-// A part of a reply that is missing or of another type reads as empty or zero.
+// These accessors return an empty slice or zero if the reply has a different type.
 
 fn bulk(reply: &Reply) -> &[u8] {
     if let Reply::Bulk(bytes) = reply { bytes } else { &[] }

@@ -48,8 +48,8 @@ pub struct HotKeys {
     /// The key hasher. It is the same on all shards, because their results are merged by hash.
     hasher: RandomState,
     rng: Rng,
-    /// The total cost of all commands. `selected` covers the selected slots, and `sampled` the sampled commands among
-    /// those.
+    /// The total cost of all commands. `selected` is the cost of the commands on the slots chosen with SLOTS. `sampled`
+    /// is the part of `selected` that was sampled.
     all: Cost,
     selected: Cost,
     sampled: Cost,

@@ -25,8 +25,9 @@ pub struct Options {
     pub(super) sample_ratio: usize,
     /// The selected slots in ascending order, or `None` for all.
     pub(super) slots: Option<Vec<u16>>,
-    /// BACKGROUND, a Basalt extension for monitoring tools. Any START or RESET may replace a background run, and a
-    /// background run never replaces the result of an ordinary run.
+    /// Whether the BACKGROUND option was given, which is a Basalt extension for monitoring tools. HOTKEYS START and
+    /// HOTKEYS RESET may always replace a background run. A background run never replaces the result of an ordinary
+    /// run.
     pub is_background: bool,
 }
 

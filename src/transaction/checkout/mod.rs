@@ -16,8 +16,8 @@ use crate::runtime::SocketId;
 use crate::slots::SlotMap;
 use crate::tracking::Readers;
 
-/// Returns the lock table's identifier for a key. It ignores the database, because a few commands access a database
-/// other than the client's.
+/// Returns the lock table's identifier for a key. The identifier omits the database number, because a few commands,
+/// such as MOVE and COPY, access a database other than the selected one.
 pub(crate) fn lock_key(hash: KeyHash) -> LockKey {
     LockKey { db: 0, slot: hash.slot, hash: hash.hash }
 }
@@ -26,7 +26,7 @@ fn mode(changes: bool) -> Mode {
     if changes { Mode::Exclusive } else { Mode::Shared }
 }
 
-/// One key of a check-out.
+/// One key that a transaction locks and borrows from the shard that owns it.
 struct Key {
     db: usize,
     hash: KeyHash,
@@ -46,20 +46,22 @@ pub struct CheckOut {
     pub client: SocketId,
     /// The client's shard, if it is not the requesting shard.
     pub client_shard: Option<usize>,
-    /// Whether the request fails instead of waiting for a script that has exceeded its time limit.
+    /// Whether the request fails, instead of waiting, if its keys are locked by a script that has exceeded its time
+    /// limit.
     pub can_be_refused: bool,
     /// Whether the owner queues the request if its keys are locked, instead of refusing it.
     pub waits: bool,
-    /// Whether the enclosing block already holds the locks.
+    /// Whether the enclosing MULTI block or script already holds the locks on these keys.
     pub locked: bool,
     pub claims: Claims,
     keys: Vec<Key>,
     bytes: Vec<u8>,
     /// Keys that must not have changed since they were watched.
     pub watched: Vec<Watched>,
-    /// Whether the owner granted the request. This field and the following ones are the owner's response.
+    /// Whether the shard that owns the keys granted the request. That shard fills in this field and the following
+    /// fields as its response.
     pub granted: bool,
-    /// The error with which the wait failed.
+    /// The error reply, if waiting for the locks failed.
     pub refusal: Option<Error>,
     /// The lock ticket, if a lock was needed.
     pub ticket: Option<Ticket>,
@@ -67,11 +69,12 @@ pub struct CheckOut {
     pub watch_failed: bool,
     /// Whether a key may have a write that is not on disk yet (`appendfsync always`).
     pub needs_fsync: bool,
-    /// The changes made to the keys, for which the owner runs the key-change hooks.
+    /// The changes that the transaction made to the keys. The shard that owns the keys uses them to run its key-change
+    /// hooks, such as WATCH and keyspace notifications.
     pub changes: Changes,
-    /// The tracking clients that have read the writable keys.
+    /// For each writable key, the clients that have read it with CLIENT TRACKING on.
     pub readers: HashMap<Box<[u8]>, Readers>,
-    /// A key on the owner whose blocked clients should be served next.
+    /// A key with blocked clients. The shard that owns the key resumes serving those clients after this request.
     pub resumes: Option<KeyId>,
 }
 
@@ -135,8 +138,9 @@ impl CheckOut {
         writable.map(|key| (key.hash.slot, &self.bytes[key.start..key.start + key.length]))
     }
 
-    /// On the owner: takes the entries out of the keyspace. Writable keys go first, so that a key named twice is not
-    /// first lent and then moved.
+    /// Takes the requested entries from the keyspace, on the shard that owns them. Writable keys are moved out, and are
+    /// handled before read-only keys, which are only lent. This order ensures that a key requested both ways is not
+    /// moved while it is lent.
     pub fn collect(&mut self, space: &mut Keyspace, now_ms: u64) {
         for changes in [true, false] {
             for key in self.keys.iter_mut().filter(|key| key.changes == changes) {
@@ -148,14 +152,15 @@ impl CheckOut {
         }
     }
 
-    /// On the executing shard: inserts the entries into the `borrowed` keyspace.
+    /// Inserts the borrowed entries into the temporary keyspace `borrowed`, on the shard that executes the command.
     pub fn visit(&mut self, borrowed: &mut Keyspace) {
         for key in &mut self.keys {
             borrowed.insert_borrowed(key.db, key.hash, std::mem::take(&mut key.visit), key.changes);
         }
     }
 
-    /// On the executing shard: takes the keys' current entries back out of the `borrowed` keyspace.
+    /// Removes the keys' entries from the temporary keyspace `borrowed` after the command has run, so that they can be
+    /// returned to their owner.
     pub fn reclaim_entries(&mut self, borrowed: &mut Keyspace) {
         for key in &mut self.keys {
             let name = &self.bytes[key.start..key.start + key.length];
@@ -172,7 +177,7 @@ impl CheckOut {
         }
     }
 
-    /// On the owner: returns all entries to the keyspace.
+    /// Reinserts all borrowed entries into the keyspace, on the shard that owns them.
     pub fn put_back(&mut self, space: &mut Keyspace) {
         for key in &mut self.keys {
             let visit = std::mem::take(&mut key.visit);
@@ -235,7 +240,7 @@ impl Plan {
         self.part(self.slots.shard_of(hash.slot)).key(db, hash, key, true);
     }
 
-    /// Adds an exclusive lock on a key whose entry stays on its owner.
+    /// Adds an exclusive lock on a key without borrowing the key's entry from the shard that owns it.
     pub fn lock(&mut self, hash: KeyHash) {
         self.part(self.slots.shard_of(hash.slot)).claims.add(lock_key(hash), Mode::Exclusive);
     }
@@ -262,12 +267,12 @@ impl Plan {
         self.parts.iter().enumerate().any(|(shard, part)| shard != here && part.is_some())
     }
 
-    /// Marks all parts as already locked by the requester.
+    /// Marks the request for every shard as needing no new locks, because the caller already holds them.
     pub fn mark_locked(&mut self) {
         self.parts.iter_mut().flatten().for_each(|part| part.locked = true);
     }
 
-    /// Returns the parts in ascending shard order.
+    /// Returns the check-out request for each participating shard, in ascending shard order.
     pub fn into_parts(self) -> Parts {
         self.parts.into_iter().enumerate().filter_map(|(shard, part)| part.map(|part| (shard, part))).collect()
     }
@@ -279,12 +284,12 @@ impl From<Plan> for Parts {
     }
 }
 
-/// Calls `f` with the database and name of each key of a command, and whether the key is claimed for writing. Reports
-/// no keys if the arguments are malformed, because the handler rejects those.
+/// Calls `f` for each key of a command, with the database, the key, and whether the key needs an exclusive lock. If the
+/// arguments are malformed, `f` is not called, because the command will be rejected.
 ///
-/// A command that writes any key also claims its source keys exclusively, because replicas re-execute the command and
-/// read the sources again. Under a shared claim, a source that expires meanwhile could not be deleted, so it would be
-/// invisible here but visible on the replica.
+/// A command that writes any key also locks the keys that it only reads exclusively. Under a shared lock, an expired
+/// source key could not be deleted. The primary would then treat the key as missing, while a replica that re-executes
+/// the command would still see it.
 pub(crate) fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl FnMut(usize, &[u8], bool)) {
     let Ok(keys) = keys::keys(command, args) else { return };
     let writes = command.flags.has(Flags::WRITE);

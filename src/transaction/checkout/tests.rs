@@ -123,7 +123,8 @@ impl Shards {
         Shards { commands: Commands::new(), here, borrowed, owner, policy, encodings }
     }
 
-    /// Runs a command on the shard that owns all keys. It may fail, because some words occur twice.
+    /// Runs a setup command on the shard that owns all keys. Errors are ignored, because the generated key names can
+    /// repeat.
     fn prepare(&mut self, words: &[&str]) {
         let args = OwnedArgs::from_iter(words);
         let (_, command) = self.commands.resolve(&args.args()).expect("a command");
@@ -134,7 +135,8 @@ impl Shards {
         drop(handler(&mut ctx, &args.args()));
     }
 
-    /// Fills most of the keys named by `words` with values of the group's type, using the same words as members.
+    /// Creates most of the keys named in `words`, with the data type of the command group. The members of each value
+    /// are also taken from `words`.
     fn fill(&mut self, group: Group, words: &[String], rng: &mut Rng) {
         drop(self.owner.flush_all());
         for key in words.iter().flat_map(|word| [word.clone(), word.to_ascii_uppercase()]) {

@@ -25,9 +25,10 @@ pub(crate) enum Action {
     Wait(usize),
     /// Return the locks and unchanged entries to this shard. There is no answer.
     GiveBack(usize),
-    /// All grants have arrived. Run the handlers, then call [`Coordinator::ran`].
+    /// All shards have granted their locks. The driver must run the commands and then call
+    /// [`Coordinator::on_commands_finished`].
     Run,
-    /// Return the possibly modified entries to this shard. There is no answer.
+    /// Return the possibly modified entries to this shard and release its locks. The shard sends no answer.
     CheckIn(usize),
     /// The transaction is over. No answer is outstanding.
     Done,
@@ -46,7 +47,7 @@ enum Phase {
     Trying {
         unanswered: usize,
     },
-    /// Waiting for `shard`, while holding all lower-numbered participants.
+    /// The transaction waits for the locks of `shard`, and holds the locks of all lower-numbered participating shards.
     Waiting {
         shard: usize,
     },
@@ -66,7 +67,7 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Starts a transaction. This method and the other event methods append to `actions`.
+    /// Starts a transaction on the `participants` shards, and appends the first steps for the driver to `actions`.
     pub(crate) fn start(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
         let unanswered = participants.len();
         let mut coordinator = Coordinator {
@@ -76,7 +77,8 @@ impl Coordinator {
             aborted: false,
             never_waits: false,
         };
-        // With a single shard, the transaction can wait immediately, because it holds nothing else.
+        // With a single shard, skip the non-blocking attempt and wait right away. No other locks are held, so waiting
+        // cannot deadlock.
         if unanswered <= 1 {
             coordinator.advance(actions);
         } else {
@@ -127,14 +129,16 @@ impl Coordinator {
         }
     }
 
-    /// Reports that the handlers have run, and checks the entries in.
+    /// Reports that the transaction's commands have run. Emits the actions that return the borrowed entries to their
+    /// shards.
     pub(crate) fn ran(&mut self, actions: &mut Vec<Action>) {
         assert_eq!(self.phase, Phase::Running, "the handlers run only after Action::Run");
         self.finish(Action::CheckIn, actions);
     }
 
-    /// Aborts the transaction because the client disconnected. Outstanding answers are awaited, then everything is
-    /// given back without running. Handlers that have already started run to completion.
+    /// Aborts the transaction because the client disconnected. The coordinator waits for outstanding answers from
+    /// shards, and then returns all locks and entries without running the commands. Commands that have already started
+    /// run to completion.
     pub(crate) fn abort(&mut self) {
         self.aborted = true;
     }
@@ -161,7 +165,8 @@ impl Coordinator {
         self.advance(actions);
     }
 
-    /// Requests the next missing shard, or runs the handlers. No answer may be outstanding.
+    /// Requests the locks of the next shard that has not granted them, or runs the commands if all shards have. Must
+    /// not be called while an answer from a shard is outstanding.
     fn advance(&mut self, actions: &mut Vec<Action>) {
         if self.aborted {
             return self.finish(Action::GiveBack, actions);

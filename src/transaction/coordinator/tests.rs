@@ -115,8 +115,9 @@ proptest! {
         prop_assert_eq!(set.iter().collect::<Vec<_>>(), shards.range(..cut).copied().collect::<Vec<_>>());
     }
 
-    /// For any refusals and any abort time: no shard is held twice, no wait is for a shard below one that is held, and
-    /// nothing is held or outstanding at the end.
+    /// Checks three properties for any pattern of refusals and any abort time. No shard is locked twice. The
+    /// coordinator never waits for a shard while holding a higher-numbered shard. At the end, no lock is held and no
+    /// request is outstanding.
     #[test]
     fn every_grant_is_returned(
         shards in proptest::collection::btree_set(0usize..100, 0..8),

@@ -35,8 +35,8 @@ pub struct LockKey {
 }
 
 impl Hash for LockKey {
-    /// Reuses the key's hash, which is already seeded and well mixed. The slot is derived from the same bytes and adds
-    /// nothing.
+    /// Reuses the key's existing hash, which is already seeded and well distributed. The slot is not hashed, because it
+    /// is computed from the same key bytes.
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.hash ^ u64::from(self.db).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     }
@@ -222,8 +222,8 @@ struct Request<W> {
     /// The distinct keys, in descending order. The allocation is reused by the entry's next request.
     keys: Vec<(LockKey, Mode)>,
     scope: Scope,
-    /// The number of keys not held yet, plus the number of earlier requests that conflict through a whole-shard claim.
-    /// The request is granted when this reaches zero.
+    /// The number of conflicts that block this request, which is granted when the number reaches zero. Each key that it
+    /// waits for counts once. So does each earlier request that conflicts with it because of a whole-shard lock.
     missing: usize,
     /// The caller's context, while the request waits.
     waiter: Option<W>,
@@ -236,7 +236,8 @@ pub(crate) struct LockTable<W> {
     keys: HashMap<LockKey, KeyLock, BuildHasherDefault<PassThroughHasher>>,
     requests: Vec<Request<W>>,
     free: Vec<u32>,
-    /// The last arrival number, counting requests and calls of [`LockTable::next_arrival`].
+    /// The most recently issued arrival number. Each lock request and each call of [`LockTable::next_arrival`] takes a
+    /// new number.
     arrivals: u64,
     active: usize,
     waiting: usize,
@@ -302,14 +303,15 @@ impl<W> LockTable<W> {
         self.whole_shard_conflicts(reach) == 0 && self.is_key_free(key, mode)
     }
 
-    /// Returns whether `ticket` is granted and holds this key exclusively, individually or through the whole shard.
+    /// Returns whether the request `ticket` is granted and holds `key` exclusively, either by a key lock or by a
+    /// whole-shard lock.
     pub(crate) fn covers(&self, ticket: Ticket, key: LockKey) -> bool {
         let Some(request) = self.request(ticket).filter(|request| request.missing == 0) else { return false };
         let named = || request.keys.binary_search_by(|(own, _)| key.cmp(own)).map(|at| request.keys[at].1);
         request.scope.whole == Some(Mode::Exclusive) || named() == Ok(Mode::Exclusive)
     }
 
-    /// Returns whether any request holds this key exclusively, individually or through the whole shard.
+    /// Returns whether any request holds `key` exclusively, either by a key lock or by a whole-shard lock.
     pub(crate) fn is_exclusive(&self, key: LockKey) -> bool {
         self.keys.get(&key).is_some_and(|lock| lock.writer) || self.is_shard_exclusive()
     }
@@ -325,7 +327,8 @@ impl<W> LockTable<W> {
         self.request(ticket).is_some()
     }
 
-    /// Iterates over the requests that wait for `ticket`, which may itself be waiting.
+    /// Iterates over the waiting requests that are blocked by the request `ticket`. That request may be granted or
+    /// still waiting.
     pub(crate) fn waiting_for(&self, ticket: Ticket) -> impl Iterator<Item = (Ticket, &W)> {
         self.requests.iter().enumerate().filter_map(move |(index, request)| {
             let (first, waiter) = (self.request(ticket)?, request.waiter.as_ref()?);
@@ -375,8 +378,8 @@ impl<W> LockTable<W> {
         self.leave(ticket, granted);
     }
 
-    /// Cancels a waiting request and grants any requests that waited only for it. Returns `None` if the request is not
-    /// waiting: it has been granted and must be released instead.
+    /// Cancels a waiting request, and grants the requests that were blocked only by it. Returns `None` if the request
+    /// has already been granted. The caller must then release it instead.
     pub(crate) fn cancel(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) -> Option<W> {
         self.request(ticket)?.waiter.as_ref()?;
         self.waiting -= 1;
@@ -391,7 +394,7 @@ impl<W> LockTable<W> {
         self.keys.get(&key).is_none_or(|lock| lock.queue.is_empty() && lock.is_free_for(mode))
     }
 
-    /// Counts the requests that a new request conflicts with because either of them claims the whole shard.
+    /// Counts the existing requests that conflict with a new request because one of the two locks the whole shard.
     #[inline]
     fn whole_shard_conflicts(&self, reach: Scope) -> usize {
         let conflicts = |request: &&Request<W>| request.arrival.is_some() && reach.conflicts(request.scope);
@@ -456,7 +459,8 @@ impl<W> LockTable<W> {
         waiter
     }
 
-    /// Removes a request from one key. If `waited` is set, the request may still be in the key's queue.
+    /// Releases a request's lock on one key, or removes the request from that key's wait queue. `waited` is true if the
+    /// request was not granted yet, so that it may be in the queue.
     fn leave_key(&mut self, key: LockKey, index: u32, mode: Mode, waited: bool, granted: &mut Vec<(Ticket, W)>) {
         let Entry::Occupied(mut entry) = self.keys.entry(key) else {
             unreachable!("a key is in the table while a request holds it or waits for it");
@@ -479,7 +483,8 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// Resolves one conflict for each later request that conflicted with `gone` through a whole-shard claim.
+    /// Updates the later requests that were blocked by the removed request `gone` because of a whole-shard lock. Each
+    /// has one conflict fewer, and is granted if none remains.
     fn leave_shard(&mut self, gone: Ticket, reach: Scope, granted: &mut Vec<(Ticket, W)>) {
         if self.whole.is_empty() {
             return;
@@ -522,8 +527,8 @@ fn resolve_conflict<W>(request: &mut Request<W>, index: u32, waiting: &mut usize
     }
 }
 
-/// Collects the keys that a request must lock individually: each key once, in its strongest mode, unless the request's
-/// whole-shard claim covers it.
+/// Collects the keys that a request must lock individually. Each key appears once, with the strongest mode requested
+/// for it. Keys that the request's whole-shard lock already covers are omitted.
 fn collect_keys(claims: &Claims, keys: &mut Vec<(LockKey, Mode)>) {
     let covered = |mode: Mode| claims.whole.is_some_and(|whole| whole >= mode);
     keys.extend(claims.keys.iter().filter(|(_, mode)| !covered(*mode)));

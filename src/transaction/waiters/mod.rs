@@ -54,7 +54,7 @@ pub(crate) struct Waiter {
     pub serial: u64,
 }
 
-/// A waiter whose turn it is.
+/// A blocked command that is next to be served from a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Turn {
     pub waiter: Waiter,
@@ -73,7 +73,8 @@ pub(crate) struct WaitCondition {
 }
 
 impl WaitCondition {
-    /// Returns whether the waiter gets a turn when the key holds a value of type `kind`, or no value.
+    /// Returns whether the blocked command should be woken when the key holds a value of type `kind`. `None` means that
+    /// the key does not exist.
     fn is_met_by(&self, kind: Option<Kind>) -> bool {
         kind == Some(self.kind) || self.wakes_when_gone
     }
@@ -93,7 +94,8 @@ struct Queue {
     key: Box<[u8]>,
     /// The waiters, keyed by arrival number. Any of them may leave at any time.
     waiting: BTreeMap<u64, Waiting>,
-    /// During a round, the arrival number of the last waiter that had its turn.
+    /// While the key's waiters are being served, the arrival number of the last waiter that was offered the key. `None`
+    /// at other times.
     round: Option<u64>,
 }
 
@@ -125,7 +127,7 @@ pub(crate) struct WaiterTable {
 }
 
 impl WaiterTable {
-    /// Returns whether there are no waiters and no active rounds.
+    /// Returns whether no command is blocked and no key is in the middle of serving its waiters.
     pub(crate) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
@@ -165,13 +167,13 @@ impl WaiterTable {
         }
     }
 
-    /// Returns the key's bytes, if it has waiters or an active round.
+    /// Returns the key's name, if the key has a queue of blocked commands.
     pub(crate) fn key(&self, name: KeyId) -> Option<&[u8]> {
         self.queues.get(&name).map(|queue| &*queue.key)
     }
 
-    /// Returns whether the key needs a new round: no round is active, and a waiter accepts a value of type `kind`
-    /// (`None` for a missing key).
+    /// Returns whether the key's waiters should be served. This is the case if they are not already being served and at
+    /// least one of them accepts a value of type `kind`. `None` stands for a missing key.
     pub(crate) fn is_wanted(&self, name: KeyId, kind: Option<Kind>) -> bool {
         let wants =
             |queue: &Queue| queue.round.is_none() && queue.waiting.values().any(|waiting| waiting.want.is_met_by(kind));
@@ -183,8 +185,8 @@ impl WaiterTable {
         self.queues.keys().filter(|name| name.db == db).copied().collect()
     }
 
-    /// Starts a round. The caller must hold the key's lock. Returns false if the key has no waiters or a round is
-    /// already active.
+    /// Starts a round, in which the key is offered to each of its waiters in arrival order. The caller must hold the
+    /// key's lock. Returns false if the key has no waiters or a round is already in progress.
     pub(crate) fn begin_round(&mut self, name: KeyId) -> bool {
         let Some(queue) = self.queues.get_mut(&name).filter(|queue| queue.round.is_none()) else { return false };
         queue.round = Some(0);
@@ -202,8 +204,9 @@ impl WaiterTable {
         next.map(|(_, turn)| turn)
     }
 
-    /// If the current waiter only reads, returns up to `limit` later read-only waiters from the same shard that `value`
-    /// satisfies, to be served with it.
+    /// Returns up to `limit` more waiters that can be served together with the current waiter. They must be read-only,
+    /// belong to the same shard as the current waiter, and be satisfied by `value`. Returns none unless the current
+    /// waiter is read-only too.
     pub(crate) fn batched_readers(&self, name: KeyId, turn: Turn, value: &ValueView<'_>, limit: usize) -> Vec<Turn> {
         let Some((queue, arrival)) = self.queues.get(&name).and_then(|queue| Some((queue, queue.round?))) else {
             return Vec::new();
@@ -217,7 +220,7 @@ impl WaiterTable {
         fellows.filter(|waiting| waiting.want.news.is_met_by(value)).map(|waiting| waiting.turn).take(limit).collect()
     }
 
-    /// Ends a round before all waiters have had a turn.
+    /// Stops serving the key's waiters, although some of them have not been offered the key yet.
     pub(crate) fn abort_round(&mut self, name: KeyId) {
         if let Some(queue) = self.queues.get_mut(&name) {
             queue.round = None;
@@ -225,7 +228,8 @@ impl WaiterTable {
         }
     }
 
-    /// Removes and returns the queues of these slots. No round may be active.
+    /// Removes and returns the wait queues of all keys in `slots`. None of these keys may be in the middle of serving
+    /// its waiters.
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
         let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();

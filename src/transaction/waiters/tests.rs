@@ -152,7 +152,8 @@ proptest! {
                         if keys.contains(&(key as u64)) {
                             model.waiting[key].push(waiter_id);
                         }
-                        // A new command gets its own turn.
+                        // A waiter that blocks again counts as a new command, so it may be offered the key again in the
+                        // same round.
                         model.tried[key].iter_mut().for_each(|tried| tried.retain(|other| *other != waiter_id));
                     }
                 }
