@@ -68,7 +68,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// Moves to the next leaf for `End::First`, or to the previous one for `End::Last`. That leaf must exist.
+    /// Moves to the next leaf if `to` is `First`, or to the previous leaf if it is `Last`. That leaf must exist.
     fn move_to_adjacent_leaf(&mut self, to: End) {
         while let Some((inner, child)) = self.steps[self.depth - 1] {
             let next = match to {
