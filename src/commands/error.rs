@@ -40,7 +40,8 @@ impl Error {
         Error::with(format!("ERR invalid expire time in '{command}' command"))
     }
 
-    /// `ERR wrong number of arguments for 'NAME' command`; `name` in lower case, `container|sub` for a subcommand.
+    /// Returns `ERR wrong number of arguments for 'NAME' command`. `name` must be in lower case. For a subcommand it
+    /// has the form `container|sub`.
     pub fn arity(name: &str) -> Error {
         Error::with(format!("ERR wrong number of arguments for '{name}' command"))
     }
@@ -83,7 +84,8 @@ impl From<WrongType> for Error {
 /// The result of a command handler: `Ok` if it wrote its reply, or the error to send as the reply.
 pub type Outcome = Result<(), Error>;
 
-/// Maximum bytes that an error echoes of an unknown word, and of the arguments after it.
+/// The maximum number of bytes of an unknown command name that an error message quotes. The same limit applies to the
+/// quoted arguments.
 pub(super) const ERROR_TEXT_BYTES: usize = 128;
 
 /// Truncates `arg` at its first NUL byte, as C would.

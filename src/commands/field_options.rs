@@ -24,8 +24,8 @@ pub(super) struct Family {
     keyword: &'static str,
     /// The name of the field count in HEXPIRE's error text.
     count_name: &'static str,
-    /// The name of the command that adds fields with an expiry (HSETEX or SADDEX). The next three struct fields hold
-    /// that command's number of arguments per field and its two condition keywords.
+    /// The name of the command that adds fields with an expiry: HSETEX or SADDEX. `add_width` is its number of
+    /// arguments per field. `if_all` and `if_none` are its condition keywords.
     add_command: &'static str,
     add_width: usize,
     if_all: &'static str,
@@ -50,7 +50,8 @@ pub(super) const MEMBERS: Family = Family {
 };
 
 impl Family {
-    /// Returns the index of the first field after `FIELDS numfields` at argument `at`. The fields must end the command.
+    /// Parses `FIELDS numfields` at argument `at` and returns the index of the first field. Fails unless exactly
+    /// `numfields` arguments follow.
     pub(super) fn first(&self, args: &Args<'_>, at: usize) -> Result<usize, Error> {
         let not_positive = || Error::with(format!("ERR Number of {} must be a positive integer", self.keyword));
         let count = self.count(args, at)?.ok_or_else(not_positive)?;
@@ -81,7 +82,7 @@ pub(super) fn field_time(form: TimeForm, amount: &[u8], now_ms: u64, command: &s
     at_ms.ok_or_else(|| Error::invalid_expire(command))
 }
 
-/// The condition on a field's current expiry for replacing it.
+/// An NX, XX, GT or LT condition, which a field's current expiry must meet to be replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Nx,
@@ -111,7 +112,7 @@ impl Condition {
 /// The arguments of HEXPIRE and SEXPIRE after the time.
 pub(super) struct ExpireOptions<'a> {
     args: Args<'a>,
-    /// Valkey allows XX together with GT or LT.
+    /// The NX, XX, GT or LT conditions. There can be two, because Valkey allows XX together with GT or LT.
     conditions: [Option<Condition>; 2],
     first: usize,
     count: usize,
@@ -166,7 +167,8 @@ pub(super) struct AddOptions<'a> {
     /// `Some(true)` for FXX (all fields must exist), `Some(false)` for FNX (none may exist).
     must_exist: Option<bool>,
     pub lifetime: Lifetime,
-    /// Index of the first field. `len` counts the field and value arguments, `width` the arguments per field.
+    /// The argument index of the first field. `len` is the total number of field and value arguments. `width` is the
+    /// number of arguments per field.
     first: usize,
     len: usize,
     width: usize,

@@ -289,7 +289,7 @@ fn write_argument(argument: &Argument, out: &mut Writer<'_>) {
         Repeat::Values => flags.push("multiple"),
         Repeat::TokenAndValues => flags.extend(["multiple", "multiple_token"]),
     }
-    // Name, type, and either the text to display or the arguments of the group.
+    // Three entries are always present: the name, the type, and either the display text or the arguments of the group.
     let present = [argument.key_spec.is_some(), argument.token.is_some(), !flags.is_empty()];
     out.map(3 + present.into_iter().filter(|present| *present).count());
     write_field("name", &argument.name, out);
@@ -416,7 +416,8 @@ mod tests {
         assert_eq!(ask3("command docs nosuch"), "%0");
     }
 
-    /// Repeating a name many times counts against the reply limit, even without its strings.
+    /// COMMAND INFO and COMMAND DOCS stop writing at the reply size limit, even if the request repeats a command name
+    /// thousands of times.
     #[test]
     fn a_reply_stops_at_the_size_limit() {
         let commands = Commands::new();

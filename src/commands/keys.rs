@@ -57,8 +57,8 @@ pub(crate) const fn single_key(command: &Command) -> Option<u8> {
     }
 }
 
-/// Returns the keys that `spec` names. Returns `None` if its option is absent, its count is zero, or its arguments are
-/// not keys.
+/// Returns the key positions that `spec` describes. Returns `None` if the option that introduces the keys is absent, if
+/// the key count is zero, or if `spec` is marked NOT_KEY.
 pub(crate) fn key_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
     if spec.access.has(KeyAccess::NOT_KEY) { Ok(None) } else { named_range(spec, args) }
 }
@@ -122,7 +122,7 @@ pub(crate) fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut
 /// cursors. Invalid arguments are left for the handler to reject.
 #[inline]
 pub(crate) fn for_each_routed(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
-    // The initial cursor does not identify a slot.
+    // The initial CLUSTERSCAN cursor, 0, does not identify a slot.
     if command.name == "clusterscan" && args.is(1, "0") {
         return;
     }

@@ -229,8 +229,8 @@ impl Commands {
         }
     }
 
-    /// Finds a command by the name and subcommand name that it had before `rename-command`. Redaction needs this,
-    /// because a client may still send a password under the old name.
+    /// Finds a command or subcommand by its original name, ignoring `rename-command`. Redaction needs this, because a
+    /// client may still send a password to a command under its old name.
     fn original(name: &[u8], sub: Option<&[u8]>) -> Option<&'static Command> {
         let named = |command: &&Command, name: &[u8]| command.name.as_bytes().eq_ignore_ascii_case(name);
         let top = table::COMMANDS.iter().find(|command| named(command, name))?;

@@ -59,7 +59,7 @@ pub struct Ctx<'a> {
     pub keys: KeyView<'a>,
     /// The writer for the reply.
     pub out: Writer<'a>,
-    /// `proto-max-bulk-len`: no string value grows beyond it.
+    /// The maximum size of a string value in bytes (`proto-max-bulk-len`).
     pub max_bulk_bytes: u64,
     /// The size limits for the compact encodings of collections.
     pub encodings: &'a Encodings,

@@ -102,7 +102,7 @@ impl TimeForm {
     }
 }
 
-/// An unparsed time argument. The syntax of all options is checked before any of their numbers is parsed.
+/// An expiry argument whose number is not parsed yet, because the syntax of all options is checked first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeArg<'a> {
     pub form: TimeForm,

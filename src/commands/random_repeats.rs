@@ -10,7 +10,8 @@
 use crate::keyspace::Rng;
 use crate::resp::{Pool, RandomDraws, Writer};
 
-/// Reply bytes that are written eagerly: about 60,000 short elements.
+/// The number of reply bytes that the command writes itself, about 60,000 short elements. The rest of the reply is
+/// generated while it is sent.
 const EAGER_BYTES: usize = 1024 * 1024;
 
 /// Writes `count` elements of a non-empty collection, or as many as the reply limit allows. The caller has written the
@@ -44,7 +45,8 @@ pub(super) fn write_repeated(
         }
         out.draws(RandomDraws::new(pool, left - 1, Rng::new(rng.next_u64())));
     }
-    // When several replies share a buffer, an attachment belongs to the reply whose bytes follow it.
+    // Write the last element directly, so that the reply does not end with an attachment. When several replies share a
+    // buffer, an attachment is assigned to the reply whose bytes follow it.
     draw(out, &mut rng);
 }
 
@@ -56,7 +58,8 @@ mod tests {
     use crate::keyspace::Rng;
     use crate::resp::{Out, POOL_BYTES, Proto, Writer};
 
-    /// The memory bound for a reply: the eager part, the pool, one piece, and the overshoot of each limit.
+    /// The most memory that a reply may hold. It covers the directly written bytes, the element pool, one generated
+    /// piece, and the amount by which each may exceed its limit.
     const MAX_HELD_BYTES: usize = super::EAGER_BYTES + 2 * POOL_BYTES;
 
     /// Returns a node with one collection of each type, with members `m0`, `m1` and so on.
@@ -71,22 +74,23 @@ mod tests {
         node
     }
 
-    /// Returns a reply as it is appended to the client's output from another shard or from the queue of ordered
-    /// replies.
+    /// Runs a command and appends its reply to a new output buffer, as happens to a reply that comes from another shard
+    /// or waited in the reply queue.
     fn ask(node: &mut Node, line: &str) -> Out {
         let mut out = Out::default();
         out.append(&node.run_attached(&line.split(' ').collect()));
         out
     }
 
-    /// Returns the number of the member that `element` names, if any.
+    /// Parses a member name such as `m12` and returns its number, if that is below `len`.
     fn member(element: &str, len: usize) -> Option<usize> {
         element.strip_prefix('m')?.parse().ok().filter(|n| *n < len)
     }
 
     #[test]
     fn a_reply_has_the_requested_length() {
-        // Packed collections, tables that fit in a pool, and a table that does not.
+        // The sizes cover a packed collection, a hash table that fits in the element pool, and a hash table that does
+        // not.
         for (len, least_seen) in [(3, 3), (1000, 1000), (100_000, 60_000)] {
             let mut node = node(len);
             for command in ["srandmember s", "hrandfield h", "zrandmember z"] {
@@ -134,7 +138,8 @@ mod tests {
         }
     }
 
-    /// A reply over the limit stops growing, so its length alone never ends the loop.
+    /// A reply stops growing once it exceeds the size limit, so the loop that writes elements must check the limit
+    /// instead of waiting for the reply to reach some length.
     #[test]
     fn a_reply_stops_at_the_size_limit() {
         let mut out = Out::default();

@@ -50,8 +50,8 @@ impl<'a> RedactedArgs<'a> {
     }
 }
 
-/// Returns the secret arguments of HELLO. It parses the options as HELLO does, because a client may be named `auth`.
-/// Everything from an unknown option on may be a password.
+/// Returns the indices of the secret arguments of HELLO. The options are parsed as HELLO parses them, because a client
+/// name may be `auth`. An unknown option and all arguments after it count as secret.
 fn hello_secrets(args: &Args<'_>) -> Vec<usize> {
     let mut secret = Vec::new();
     let mut at = 2;
@@ -89,7 +89,7 @@ mod tests {
         shown.join(" ")
     }
 
-    /// The first cases match redis-server 7.0.15.
+    /// Checks that passwords are redacted. The first cases expect the same output as redis-server 7.0.15.
     #[test]
     fn passwords_are_hidden() {
         let mut commands = Commands::new();

@@ -25,7 +25,7 @@ pub(crate) struct ReplicaCapabilities {
     pub version: String,
     /// The replica wants only the snapshot.
     pub rdb_only: bool,
-    /// The replica wants a snapshot without data (`rdb-filter-only`).
+    /// Whether the replica asked for a snapshot without keys (`rdb-filter-only`).
     pub filtered: bool,
 }
 
@@ -136,7 +136,8 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
     Ok(ReplconfReply::Ok)
 }
 
-/// Validates the filters, which name the content to include. Only `functions` is supported.
+/// Validates the value of `REPLCONF rdb-filter-only`, which lists what the snapshot should include. Only `functions` is
+/// supported.
 fn check_filter(value: &[u8]) -> Result<(), Error> {
     let words = split_quoted(value).ok_or(Error::text("ERR Missing rdb-filter-only values"))?;
     match words.iter().find(|word| !word.eq_ignore_ascii_case(b"functions")) {

@@ -17,13 +17,13 @@ pub(crate) fn cursor(args: &Args<'_>) -> Result<u64, Error> {
     parse_u64(args.get(2)).ok_or(Error::text("ERR invalid cursor"))
 }
 
-/// The data that accompanies an element's name. Each command has its own option to omit it.
+/// The data that HSCAN or ZSCAN returns with each element name, unless NOVALUES or NOSCORES is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScanPayload {
     Nothing,
-    /// HSCAN: NOVALUES.
+    /// The value of a hash field, which HSCAN omits with NOVALUES.
     Value,
-    /// ZSCAN: NOSCORES.
+    /// The score of a member, which ZSCAN omits with NOSCORES.
     Score,
 }
 
@@ -79,7 +79,8 @@ impl<'a> ScanOptions<'a> {
 pub(crate) struct ScanResults<'a> {
     bytes: &'a mut Vec<u8>,
     count: usize,
-    /// The space left for the reply. The first element that exceeds it is still added; later ones are dropped.
+    /// The number of bytes left before the reply size limit. The element that crosses the limit is still added, and
+    /// later elements are dropped.
     max_bytes: usize,
 }
 

@@ -149,8 +149,9 @@ impl Command {
         }
     }
 
-    /// Returns the legacy (first, last, step) key fields of COMMAND INFO, which predate key specifications. Contiguous
-    /// index ranges are merged; without any, all three are zero. A negative last counts from the end.
+    /// Returns the first key, last key and step that COMMAND INFO reports for clients that predate key specifications.
+    /// Adjacent key ranges are merged. All three values are zero if no key has a fixed position. A negative last key
+    /// counts from the end.
     pub const fn legacy_key_range(&self) -> (i64, i64, i64) {
         let (mut first, mut last, mut step) = (0, 0, 0);
         let mut i = 0;
@@ -186,7 +187,7 @@ pub enum Handler {
 /// The commands that are not plain functions over keys. `shard/` has one function for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
-    // connection
+    // Connection commands.
     Auth,
     Client,
     Echo,
@@ -195,19 +196,19 @@ pub enum Server {
     Quit,
     Reset,
     Select,
-    // transactions
+    // Transaction commands.
     Discard,
     Exec,
     Multi,
     Unwatch,
     Watch,
-    // scripting
+    // Scripting commands.
     Eval,
     EvalSha,
     Fcall,
     Function,
     Script,
-    // pub/sub
+    // Pub/sub commands.
     Psubscribe,
     PubSub,
     Publish,
@@ -217,7 +218,7 @@ pub enum Server {
     Subscribe,
     Sunsubscribe,
     Unsubscribe,
-    // several shards
+    // Commands that involve several shards.
     ClusterScan,
     DbSize,
     FlushAll,
@@ -227,7 +228,7 @@ pub enum Server {
     RandomKey,
     Scan,
     SwapDb,
-    // server
+    // Server administration commands.
     Acl,
     BgRewriteAof,
     BgSave,
@@ -286,9 +287,11 @@ impl Flags {
     pub const NO_MULTI: Flags = Flags(1 << 17);
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 19);
-    /// Not printed by COMMAND INFO: a command for the server's own developers (`syscmd` in COMMAND DOCS).
+    /// Marks a command that is meant for the server's developers. COMMAND DOCS shows it as `syscmd`, and COMMAND INFO
+    /// omits it.
     pub const SYSCMD: Flags = Flags(1 << 29);
-    /// Specific to Basalt and not printed: the command waits until all earlier commands on its connection have replied.
+    /// The command waits until all earlier commands on its connection have replied. This flag is specific to Basalt,
+    /// and COMMAND INFO omits it.
     pub const BARRIER: Flags = Flags(1 << 30);
 
     #[inline]
@@ -310,7 +313,7 @@ impl Flags {
     }
 }
 
-/// `may_replicate` is deliberately missing, because Redis does not print it.
+/// The flag names that COMMAND INFO prints. `may_replicate` is deliberately missing, because Redis does not print it.
 const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::WRITE, "write"),
     (Flags::READONLY, "readonly"),
@@ -471,8 +474,8 @@ pub struct KeySpec {
     pub access: KeyAccess,
     /// The `notes` field of COMMAND INFO.
     pub notes: Option<&'static str>,
-    /// Finds keys that follow an option, with the same function that the handler uses. The keyword search that COMMAND
-    /// INFO describes would mistake a key or member with the same name for the option.
+    /// The function that finds keys that follow an option. The handler uses the same function. A plain keyword search,
+    /// as COMMAND INFO describes it, would mistake a key or member for the option if it has the same name.
     pub parser: Option<KeyParser>,
 }
 
@@ -485,7 +488,8 @@ impl KeySpec {
         KeySpec::range(index, 0, 1, access)
     }
 
-    /// The keys from argument `first` to `last` (as in [`FindKeys::Range`]), each `step`-th.
+    /// Returns a specification for every `step`-th argument from `first` to `last`. [`FindKeys::Range`] explains how
+    /// `last` is counted.
     pub const fn range(first: u8, last: i8, step: u8, access: KeyAccess) -> KeySpec {
         KeySpec::new(BeginSearch::Index(first), FindKeys::Range { last, step, limit: 0 }, access)
     }
@@ -524,15 +528,16 @@ pub enum BeginSearch {
 
 #[derive(Clone, Copy)]
 pub enum FindKeys {
-    /// Every `step`-th argument up to `last`, which is relative to the first key or, if negative, to the end of the
-    /// arguments. As in Redis, a `limit` above 1 means that only 1/`limit` of the arguments are keys.
+    /// The keys are every `step`-th argument up to `last`. A non-negative `last` is relative to the first key, and a
+    /// negative `last` counts from the end of the arguments. As in Redis, a `limit` above 1 means that only 1/`limit`
+    /// of the arguments are keys.
     Range {
         last: i8,
         step: u8,
         limit: u8,
     },
-    /// A key count at `count` and the first key at `first`, both relative to the start position, then every `step`-th
-    /// argument.
+    /// The number of keys is given at offset `count`, and the first key is at offset `first`. Both offsets are relative
+    /// to the start position of the search. The keys are `step` arguments apart.
     Counted {
         count: u8,
         first: u8,
@@ -557,8 +562,8 @@ impl KeyAccess {
     pub const VARIABLE_FLAGS: KeyAccess = KeyAccess(1 << 8);
     /// The argument is not a key, but is routed like one (a shard channel).
     pub const NOT_KEY: KeyAccess = KeyAccess(1 << 9);
-    /// Specific to Basalt and not printed: the value is modified, regardless of the other flags. Redis declares
-    /// XREADGROUP as read-only.
+    /// The command modifies the value, whatever the other flags say. XREADGROUP needs this flag, because Redis declares
+    /// its keys as read-only. The flag is specific to Basalt, and COMMAND INFO omits it.
     pub const CHANGED: KeyAccess = KeyAccess(1 << 10);
     /// A client that relies only on the specification may miss keys.
     pub const INCOMPLETE: KeyAccess = KeyAccess(1 << 11);

@@ -358,8 +358,8 @@ fn group(kind: Kind, name: Cow<'static, str>, arguments: Vec<Argument>) -> Argum
     Argument { arguments, ..leaf(name, "".into(), kind) }
 }
 
-/// Names an argument after its token in two cases: a value such as `ip:port`, whose colon is for display only, and a
-/// negated filter, which must differ from the plain one.
+/// Names an argument after its token in two cases. The first is a value such as `ip:port`, whose colon is only for
+/// display. The second is a `NOT-` filter, whose name must differ from the name of the plain filter.
 fn named_by_token(mut argument: Argument, token: &'static str) -> Argument {
     if argument.display.contains(':') || token.starts_with("NOT-") {
         argument.name = token.to_ascii_lowercase().into();
@@ -428,7 +428,7 @@ const INTEGERS: &[&str] = &[
 /// Values that are floating point numbers wherever they occur.
 const DOUBLES: &[&str] = &["float", "height", "latitude", "longitude", "radius", "score", "width"];
 
-/// ((command, value), type) for values whose name alone gives the wrong type.
+/// Exceptions to deriving an argument's type from its name. Each entry is `((command, argument name), type)`.
 const SPECIAL_KINDS: &[((&str, &str), Kind)] = &[
     (("clusterscan", "cursor"), Kind::String),
     (("incrbyfloat", "increment"), Kind::Double),
@@ -526,8 +526,8 @@ mod tests {
     use super::*;
     use crate::commands::{Group, Handler, KeyAccess, KeySpec, Server, table};
 
-    /// Formats an argument on one line: `name:type`, `=TOKEN`, `#key specification`, `?` optional, `*` and `**`
-    /// repeated.
+    /// Formats an argument on one line as `name:type`. `=TOKEN` shows its token and `#n` its key specification. `?`
+    /// marks an optional argument, and `*` or `**` a repeated one.
     fn show(argument: &Argument) -> String {
         let mut text = format!("{}:{}", argument.name, argument.kind.name());
         if let Some(token) = argument.token.filter(|_| argument.kind != Kind::PureToken) {

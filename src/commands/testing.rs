@@ -146,7 +146,7 @@ fn commands_of(mut bytes: &[u8]) -> Vec<Vec<Vec<u8>>> {
 
 type DataHandler = fn(&mut Ctx<'_>, &Args<'_>) -> Outcome;
 
-/// (name, arity as in the command table, handler).
+/// The handlers that tests can call. Each entry is `(name, arity, handler)`.
 const HANDLERS: &[(&str, i16, DataHandler)] = &[
     ("append", 3, string::append),
     ("bitcount", -2, bitmap::bitcount),

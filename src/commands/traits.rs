@@ -2,8 +2,8 @@
 
 use super::{Command, Flags, Handler, Server};
 
-/// The flags that any command of a group has, and the flags that any of them lacks. They are checked against the node's
-/// state. The value for an empty group is never rejected.
+/// The combined flags of a group of commands, which are checked against the node's state. It records the flags that at
+/// least one command has, and the flags that at least one command lacks. An empty group passes every check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CombinedFlags {
     has: Flags,
@@ -29,12 +29,12 @@ impl CombinedFlags {
         CombinedFlags { has: self.has | other.has, lacks: self.lacks | other.lacks }
     }
 
-    /// Returns the flags that any of the commands has.
+    /// Returns the flags that at least one of the commands has.
     pub(crate) fn flags(self) -> Flags {
         self.has
     }
 
-    /// Returns the flags that any of the commands lacks.
+    /// Returns the flags that at least one of the commands lacks.
     pub(crate) fn lacking(self) -> Flags {
         self.lacks
     }

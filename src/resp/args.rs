@@ -16,7 +16,8 @@ pub struct Span {
     len: u32,
 }
 
-/// The `start` value that marks a span as a separate allocation. Its `len` is then the index into the list.
+/// The `start` value that marks a span as referring to a separately allocated argument. The span's `len` is then an
+/// index into the list of separate allocations.
 const SEPARATE: u32 = u32::MAX;
 
 impl Span {
@@ -41,8 +42,8 @@ impl Span {
         (self.start != SEPARATE).then(|| self.start as usize..self.start as usize + self.len as usize)
     }
 
-    /// Returns the span after its bytes have moved by `delta` within the buffer, and `bigs` other separate allocations
-    /// have been inserted at the front of the list.
+    /// Returns this span adjusted for a copy of its command into another buffer. A span into the buffer is shifted by
+    /// `delta` bytes. The index of a separate allocation is increased by `bigs`.
     pub fn moved(self, delta: isize, bigs: usize) -> Span {
         match self.separate_index() {
             Some(index) => Span::separate(index + bigs),
@@ -57,7 +58,8 @@ pub struct Args<'a> {
     buf: &'a [u8],
     spans: &'a [Span],
     bigs: &'a [Bytes],
-    /// The length of the RESP request at the start of `buf`, or 0 if the request is not available in that form.
+    /// The length of the multibulk request at the start of `buf`. It is 0 if `buf` does not hold the command as one
+    /// contiguous multibulk request.
     framed: usize,
 }
 

@@ -21,13 +21,14 @@ use bytes::Bytes;
 use super::writer::{Out, Proto, Writer};
 use crate::types::rng::Rng;
 
-/// Bytes generated at a time: enough to keep a fast reader busy, and roughly a tenth of a millisecond of work.
+/// The number of bytes generated at a time. It is enough to keep a fast client busy, and takes roughly 0.1 ms to
+/// generate.
 pub(crate) const PIECE_BYTES: usize = 64 * 1024;
 /// The size at which a pool is full: about 40,000 short members.
 pub const POOL_BYTES: usize = 1024 * 1024;
 
-/// Data attached to a reply. It dereferences to the available bytes: a whole shared allocation, or the current piece of
-/// a generated part.
+/// Data that is sent as part of a reply without being copied into the reply buffer. It dereferences to the bytes that
+/// are ready to send: either a whole shared value, or the current piece of data that is generated on demand.
 #[derive(Clone)]
 pub enum Attachment {
     Shared(Bytes),
@@ -35,7 +36,8 @@ pub enum Attachment {
 }
 
 impl Attachment {
-    /// Returns the memory that the attachment holds, which for a generated part is independent of its length.
+    /// Returns the bytes of memory that the attachment holds. For generated data, this does not depend on the total
+    /// length.
     pub fn held_bytes(&self) -> usize {
         match self {
             Attachment::Shared(bytes) => bytes.len(),
@@ -115,9 +117,9 @@ impl Pool {
 pub struct RandomDraws {
     pool: Arc<Pool>,
     rng: Rng,
-    /// Number of elements not yet started.
+    /// The number of elements that remain to be drawn.
     left: u64,
-    /// The bytes of the current element that are not yet in a piece.
+    /// The range of pool bytes of the current element that has not been output yet.
     rest: Range<usize>,
     piece: Vec<u8>,
 }

@@ -8,7 +8,7 @@ use std::ops::Deref;
 
 use crate::types::numbers::as_integer;
 
-/// The longest text is a sign, `0.`, six zeros and 17 digits.
+/// The size of the text buffer. The longest text consists of a sign, `0.`, six zeros and 17 digits.
 const MAX_BYTES: usize = 32;
 
 /// A number as text, without an allocation.
@@ -19,8 +19,8 @@ pub struct DoubleText {
 }
 
 impl DoubleText {
-    /// Formats `value`, with Redis's spelling of `inf`, `-inf` and `nan`. An integer is written in full up to 2^62, or
-    /// if at most seven zeros follow its digits.
+    /// Formats `value`, with Redis's spelling of `inf`, `-inf` and `nan`. An integer is written without an exponent if
+    /// its magnitude is at most 2^62, or if it has at most seven trailing zeros.
     pub fn of(value: f64) -> Self {
         let mut text = Self { bytes: [0; MAX_BYTES], len: 0 };
         text.format(value).unwrap_or_else(|_| panic!("{value:e} needs more than {MAX_BYTES} bytes"));

@@ -43,7 +43,8 @@ pub struct Out {
     pub attached: Vec<(usize, Attachment)>,
     /// Total bytes held by the attachments. Maintained incrementally, because the length is checked after each reply.
     attached_bytes: usize,
-    /// The part of this memory that holds notifications of evicted keys. It is set once sending starts.
+    /// The memory in this buffer that holds notifications about evicted keys, which does not count against `maxmemory`.
+    /// It is set when sending starts.
     pub uncounted: Uncounted,
 }
 
@@ -58,8 +59,8 @@ impl Out {
         self.buf.is_empty() && self.attached.is_empty()
     }
 
-    /// Returns the bytes held until they are sent, including attachments. A generated part counts with the memory it
-    /// holds.
+    /// Returns the number of bytes waiting to be sent, including attachments. An attachment that is generated on demand
+    /// counts with the memory that it holds, not with its total length.
     pub fn len(&self) -> usize {
         self.buf.len() + self.attached_bytes
     }
@@ -214,8 +215,9 @@ impl<'a> Writer<'a> {
         Writer { max_bytes, ..self }
     }
 
-    /// Returns the bytes left before the limit of [`Self::with_limit`], or `None` once it is exceeded. A loop that
-    /// writes until the output reaches some size must check this, because the output stops growing.
+    /// Returns the number of bytes left before the limit of [`Self::with_limit`], or `None` once the limit is exceeded.
+    /// The output stops growing at the limit, so a loop that writes until the output reaches some size must also check
+    /// this method.
     #[inline]
     pub fn room(&self) -> Option<usize> {
         self.max_bytes.checked_sub(self.out.len())
@@ -414,7 +416,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// What `write` writes, as text.
+/// Runs `write` on a new writer and returns the output as text.
 #[cfg(test)]
 pub fn written(proto: Proto, write: impl FnOnce(&mut Writer<'_>)) -> String {
     let mut out = Out::default();

@@ -54,7 +54,7 @@ pub(crate) fn bitop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let result = combine(ctx, operation, args)?;
     let destination = args.get(2);
     let len = result.len();
-    // Redis 7.0 does not know these operations, so replicas get the result.
+    // Redis 7.0 lacks DIFF, DIFF1, ANDOR and ONE, so their result is propagated as SET or DEL.
     if needs_two || operation == Operation::One {
         match len {
             0 => ctx.propagate_as(&[b"DEL", destination]),
@@ -85,7 +85,8 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], result: Vec<u8>) -> Outcome {
 }
 
 fn combine(ctx: &mut Ctx<'_>, operation: Operation, args: &Args<'_>) -> Result<Vec<u8>, Error> {
-    // `excluded`: the bits seen twice, for ONE. `others`: the union of all sources except the first.
+    // `excluded` collects the bits that are set in more than one source, for BITOP ONE. `others` collects the union of
+    // all sources except the first.
     let (mut result, mut excluded, mut others) = (Vec::<u8>::new(), Vec::<u8>::new(), Vec::new());
     for (i, key) in args.iter_from(3).enumerate() {
         let mut digits = itoa::Buffer::new();

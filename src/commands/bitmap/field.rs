@@ -73,9 +73,11 @@ impl FieldType {
         }
     }
 
-    /// Converts the argument of SET to the input for `fit`. A negative value for an unsigned field is treated as far
-    /// above the field's range. So is a value for a signed field that is more than `i64::MAX` below the field's
-    /// maximum. Redis saturates this way, and nodes that run the same commands must end with the same data.
+    /// Converts the value of a BITFIELD SET to an `i128` for the overflow check.
+    ///
+    /// Two kinds of value count as overflowing upwards: a negative value for an unsigned field, and a value that is
+    /// more than `i64::MAX` below the maximum of a signed field. This matches Redis, so that a Redis replica ends up
+    /// with the same data.
     fn widen_set_value(self, value: i64) -> i128 {
         let too_far_below = self.bits < 64 && self.max() - i128::from(value) > i128::from(i64::MAX);
         if !self.signed || too_far_below { i128::from(value as u64) } else { i128::from(value) }
@@ -225,8 +227,8 @@ fn write(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], last_bit: u64)
         ctx.keys.changed(key);
         ctx.string_event(key, "setbit");
     }
-    // The value grows even if OVERFLOW FAIL prevented every write. Redis counts no change in that case, so its replicas
-    // keep the shorter value.
+    // The string grows even if OVERFLOW FAIL prevented every write, so growth counts as a change. Redis does not count
+    // it, which leaves Redis's replicas with the shorter string.
     ctx.changed(changes.max(u64::from(grown)));
     ctx.out.array(replies.len());
     for reply in replies {

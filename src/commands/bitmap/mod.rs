@@ -157,8 +157,8 @@ pub(crate) fn bitpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Returns the offset of the first `wanted` bit in the range. Without `end`, the range includes the zeroes past the end
-/// of the string, unless it also starts past the end.
+/// Returns the offset of the first `wanted` bit in the range. If `end` is omitted, the string is treated as padded with
+/// zero bits. Returns `None` if `start` is past the end of the string.
 fn find_in_string(value: StrRef<'_>, wanted: bits::Bit, start: i64, end: Option<i64>, unit: Unit) -> Option<u64> {
     let mut digits = itoa::Buffer::new();
     let bytes = bytes_of(value, &mut digits);

@@ -19,7 +19,8 @@ fn changes_are_counted_as_redis_counts_them() {
         ("bitfield b get u8 0", 0),
         ("bitfield b set u8 0 1 set u8 8 0", 0),
         ("bitfield b set u8 0 2 incrby u8 8 1 get u8 0", 2),
-        // Growth counts as one change per write. If nothing was written it counts once, whereas Redis counts nothing.
+        // If the string grows, each write operation counts as one change. If it grows although no write succeeds, one
+        // change is counted, whereas Redis counts none.
         ("bitfield b set u8 0 2 set u8 #2 0", 2),
         ("bitfield b overflow fail set u8 #3 300", 1),
         ("bitop not d b", 1),
@@ -32,7 +33,8 @@ fn changes_are_counted_as_redis_counts_them() {
     }
 }
 
-/// As in Redis, the value grows even for fields that end up not being written. Only the growth must be propagated.
+/// As in Redis, BITFIELD grows the string even if the write to the field fails. The command must be propagated even if
+/// that growth is its only effect.
 #[test]
 fn growth_of_a_value_is_propagated() {
     let mut node = Node::new();
@@ -91,7 +93,7 @@ fn bits_stay_within_the_limit() {
         ("bitfield b get u8 #2", BAD_OFFSET),
         ("bitfield b get u63 #9223372036854775807", BAD_OFFSET),
         ("strlen b", ":2\r\n"),
-        // As in Redis, the limit applies to the start of a field.
+        // As in Redis, the string size limit is checked against the first bit of a field, not the last.
         ("bitfield b set u8 15 255", "*1\r\n:128\r\n"),
         ("strlen b", ":3\r\n"),
     ] {

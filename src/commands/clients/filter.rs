@@ -11,7 +11,8 @@ use crate::commands::error::c_string;
 use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 
-/// Valkey flags that are valid in a filter but never set here: the flags of import sources and slot migrations.
+/// Client flag letters that a filter accepts although no client of this server has them. Valkey uses them for import
+/// sources and slot migrations.
 const ABSENT_FLAGS: &[u8] = b"IiE";
 
 /// The server state that filter values are validated against.
@@ -199,7 +200,8 @@ fn database(option: &str, value: &[u8], databases: usize) -> Result<usize, Error
     number.ok_or_else(|| Error::with(format!("ERR {option} number should be between 0 and {}", databases - 1)))
 }
 
-/// Returns the distinct letters of `value`, so that a long value adds no cost per client.
+/// Validates the letters in `value` and removes duplicates, so that a long filter value does not slow down matching
+/// each client.
 fn letters(what: &str, filter: &str, value: &[u8], is_known: impl Fn(u8) -> bool) -> Result<Vec<u8>, Error> {
     let mut letters = Vec::new();
     for letter in value {

@@ -69,7 +69,7 @@ impl ClientFlags {
 
     /// Returns the flag letters, or `N` if no flag is set.
     pub(crate) fn letters(self) -> String {
-        // A monitor is a kind of replica, but not shown as one.
+        // A MONITOR client also has the REPLICA flag, but CLIENT LIST omits the replica letter for it.
         let shown =
             |flag: ClientFlags| self.has(flag) && !(flag == ClientFlags::REPLICA && self.has(ClientFlags::MONITOR));
         let letters: String = Self::LETTERS.iter().filter(|(flag, _)| shown(*flag)).map(|(_, letter)| letter).collect();
@@ -135,7 +135,7 @@ pub(crate) struct ClientInfo {
     pub age: u64,
     pub idle: u64,
     pub flags: ClientFlags,
-    /// Set by CLIENT CAPA redirect.
+    /// Whether the client has sent CLIENT CAPA redirect.
     pub follows_redirects: bool,
     pub db: usize,
     pub subscriptions: usize,
@@ -143,7 +143,7 @@ pub(crate) struct ClientInfo {
     pub shard_subscriptions: usize,
     /// Commands queued since MULTI; None outside of a transaction.
     pub multi: Option<usize>,
-    /// Watched keys.
+    /// The number of watched keys.
     pub watch: usize,
     pub query_buffer: usize,
     pub query_buffer_free: usize,
@@ -152,21 +152,21 @@ pub(crate) struct ClientInfo {
     pub reply_buffer_size: usize,
     pub reply_buffer_peak: usize,
     pub output_buffer: usize,
-    /// Number of replies attached or queued beyond the output buffer. `output_memory` is their size.
+    /// The number of replies attached to or queued after the output buffer (`oll=` in CLIENT LIST).
     pub output_list: usize,
     pub output_memory: usize,
     pub total_memory: usize,
     pub events: Events,
     /// Full name of the last command (`client|list`); None before the first.
     pub command: Option<String>,
-    /// None before authentication.
+    /// The name of the authenticated user, or `None` before authentication.
     pub user: Option<String>,
     /// ID of the client that receives the invalidation messages, while tracking is on.
     pub redirect: Option<i64>,
     pub proto: Proto,
     pub lib_name: String,
     pub lib_ver: String,
-    /// This and the next two counters are totals over the connection's lifetime.
+    /// The total number of bytes received over the connection's lifetime.
     pub received_bytes: u64,
     pub sent_bytes: u64,
     pub commands: u64,
@@ -180,7 +180,8 @@ impl ClientInfo {
         if self.follows_redirects { "r" } else { "" }
     }
 
-    /// Appends the line of CLIENT LIST and CLIENT INFO, with its line break: Valkey 9's fields, then `shard=`.
+    /// Appends this client's line for CLIENT LIST or CLIENT INFO, including the line break. The line has the fields of
+    /// Valkey 9, followed by `shard=`.
     pub(crate) fn write_line(&self, text: &mut String) {
         let events = match (self.events.read, self.events.write) {
             (true, true) => "rw",

@@ -149,7 +149,7 @@ pub(crate) fn parse_name(name: &[u8]) -> Result<String, Error> {
     parse_attribute(name).ok_or(Error::text("ERR Client names cannot contain spaces, newlines or special characters."))
 }
 
-/// CLIENT SETINFO; an empty value removes the attribute.
+/// The attribute that CLIENT SETINFO sets. An empty value removes the attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SetInfo {
     LibName(String),
@@ -171,7 +171,8 @@ impl SetInfo {
     }
 }
 
-/// The parsed arguments of HELLO. Apply them in field order, and apply none if authentication fails.
+/// The parsed arguments of HELLO. The caller applies them in the order of the fields, and applies none if
+/// authentication fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hello<'a> {
     /// User and password.

@@ -25,7 +25,8 @@ pub(crate) enum Wanted {
 /// The parsed arguments of CLIENT TRACKING.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TrackingRequest {
-    /// ID of the client that should receive the messages. Check that it exists before reporting any other error.
+    /// The ID of the client that should receive the invalidation messages. The caller must check that this client
+    /// exists before it reports any other error in the request.
     pub redirect: Option<i64>,
     pub wanted: Result<Wanted, Error>,
 }
@@ -127,8 +128,8 @@ impl Options {
     fn check_overlap(&self, before: Option<&Settings>) -> Result<(), Error> {
         let existing = || before.iter().flat_map(|before| &before.prefixes);
         let Some(first) = first_overlap(existing(), &self.prefixes) else { return Ok(()) };
-        // Reject the whole request. Redis does so only for the first prefix; for a later one it executes the request
-        // after the error, and so replies twice.
+        // Any overlap rejects the whole request. Redis rejects it only if the first prefix overlaps. If a later prefix
+        // overlaps, Redis sends the error, executes the request anyway and so replies twice.
         let prefix = &self.prefixes[first];
         let overlaps = |other: &&Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
         let (what, other) = match existing().find(overlaps) {

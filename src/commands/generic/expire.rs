@@ -25,7 +25,8 @@ pub(crate) fn pexpireat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     set_expiry(ctx, args, TimeForm::AtMillis, "pexpireat")
 }
 
-/// The conditions on a key's current expiry for replacing it. NX excludes the others; XX may be combined with GT or LT.
+/// The NX, XX, GT and LT conditions, which a key's current expiry must meet to be replaced. NX excludes the others. XX
+/// may be combined with GT or LT.
 #[derive(Clone, Copy, Default)]
 struct Conditions {
     nx: bool,

@@ -16,7 +16,7 @@ const DEFAULT_TIMEOUT_MS: u64 = 1000;
 const KEY_AND_KEYS: Error =
     Error::text("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string");
 
-/// One option. The ranges are argument indices.
+/// One option of MIGRATE. The ranges hold argument indices.
 enum Clause {
     Copy,
     Replace,
@@ -47,7 +47,7 @@ fn clauses(args: &Args<'_>) -> impl Iterator<Item = Clause> {
 /// MIGRATE host port <key | ""> destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password] [KEYS
 /// key [key ...]]
 pub(crate) struct Options {
-    /// The database number on the target, which validates it.
+    /// The database number on the target server. Only the target checks that this database exists.
     pub database: i64,
     /// The maximum time without progress.
     pub timeout: Duration,
@@ -78,7 +78,7 @@ impl Options {
     }
 }
 
-/// Returns the key of a call without KEYS.
+/// Returns the position of the single key of a MIGRATE, or `None` if the command uses the KEYS option.
 pub(crate) fn single_key(args: &Args<'_>) -> Option<KeyRange> {
     (!matches!(clauses(args).last(), Some(Clause::Keys(_)))).then(|| KeyRange::one(KEY))
 }

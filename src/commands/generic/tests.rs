@@ -217,8 +217,8 @@ fn restoring_counts_what_it_changed() {
     assert_eq!(restore(&mut node, "k", "0", &payload, &["replace"]), "-ERR Bad data format\r\n");
 }
 
-/// A replica may apply the stream late. An expiry that has passed since then must not remove the key, because it did
-/// not on the primary.
+/// A replica may apply the replication stream late. It must keep a key whose expiry has passed in the meantime, because
+/// the key had not expired when the primary ran the command.
 #[test]
 fn past_expiries_from_a_primary_do_not_remove_keys() {
     let mut node = Node::new();

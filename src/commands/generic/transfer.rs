@@ -7,7 +7,8 @@ use crate::keyspace::{DetachedValue, EventClass};
 use crate::rdb;
 use crate::resp::Args;
 
-/// How far BITFIELD can extend a string past the maximum length, with a field that starts at its end.
+/// The maximum number of bytes by which BITFIELD can make a string exceed the size limit. This happens when a field
+/// starts just before the limit.
 const MAX_BITFIELD_OVERHANG_BYTES: u64 = 8;
 
 /// The policy for a destination key that already exists.

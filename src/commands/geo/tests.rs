@@ -139,7 +139,7 @@ fn a_search_matches_a_full_scan() {
         let within = (0..400).filter(|n| {
             let distance = node.ask(&format!("geodist both p{n} c km"));
             let distance = distance.lines().nth(1).and_then(|line| line.parse::<f64>().ok());
-            // The stored centre is snapped to a cell, so it is off by a few centimetres.
+            // The stored position of the centre is rounded to a geohash cell, so it is off by a few centimetres.
             distance.is_some_and(|distance| distance < radius - 0.01)
         });
         assert!(found.len() >= within.count(), "{reply}");

@@ -11,7 +11,7 @@ use crate::types::hash::{FieldState, Hash, Limits, Ttl, compact};
 
 enum DraftEncoding<'a> {
     Compact(&'a mut Vec<u8>),
-    /// A hash that was compact and has exceeded the limits.
+    /// A hash that this command converted from the compact to the full encoding because it exceeded the compact limits.
     Grown(Hash),
     Full(&'a mut Hash),
 }
@@ -133,9 +133,9 @@ impl Draft<'_> {
 }
 
 impl Ctx<'_> {
-    /// Runs `work`, which modifies the hash at `key` and writes the reply. A missing key is treated as an empty hash.
-    /// If `work` fails, it must not have modified the hash or written a reply. `fields` are the fields that it
-    /// modifies.
+    /// Runs `work`, which modifies the hash at `key` and writes the reply. `fields` names the fields that `work`
+    /// modifies. A missing key is treated as an empty hash. If `work` fails, it must not have modified the hash or
+    /// written a reply.
     pub(super) fn change_hash<'n, R>(
         &mut self,
         key: &[u8],

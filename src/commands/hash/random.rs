@@ -9,8 +9,8 @@ use crate::keyspace::{CollectionRef, Rng};
 use crate::resp::{Args, Proto, Writer};
 use crate::types::hash::{Hash, compact};
 
-/// If at least 1/n of a hash's fields are requested without repeats, one pass over all fields is cheaper than random
-/// draws.
+/// If a request for distinct fields asks for at least `len / SINGLE_PASS_RATIO` of them, one pass over the hash is
+/// cheaper than random draws.
 const SINGLE_PASS_RATIO: usize = 3;
 
 /// The content of the reply for each field.
@@ -114,8 +114,8 @@ fn write_with_repeats(
     rng: Rng,
 ) {
     let mut fields = Vec::new();
-    // Scan a packed hash once instead of once per pick. The list is also the fallback when a random draw from a table
-    // finds only expired fields.
+    // Collect the fields of a packed hash once, instead of scanning the hash for each pick. For a full hash, the list
+    // is filled only if a random draw finds nothing but expired fields.
     if let CollectionRef::Packed(_) = hash {
         fields.extend(live(hash, now_ms));
     }

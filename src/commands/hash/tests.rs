@@ -506,8 +506,8 @@ fn many_expired_fields_are_removed_incrementally() {
     }
     node.run("hset h stays 1");
     node.now_ms += 100;
-    // More fields have expired than one command removes. The fields it names are always removed, and the rest are
-    // invisible.
+    // More fields have expired than a single command removes. Expired fields that the command names are always removed.
+    // The other expired fields stay stored but are hidden from clients.
     session(&mut node, &[("hincrby h f2999 1", ":1"), ("httl h fields 1 f2999", "*1 :-1"), ("hset h f2998 1", ":1")]);
     let keys = node.ask("hkeys h");
     assert!(keys.starts_with("*3\r\n") && keys.contains("stays"), "{keys}");

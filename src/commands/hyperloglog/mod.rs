@@ -49,9 +49,9 @@ pub(crate) fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Some(value) => {
             let value = bytes(value)?;
             let encoding = hll::validate(value)?;
-            // Most elements change no register, so check before writing. Stop checking at the first element that does:
-            // each check in a sparse value may scan all registers, whereas adding the elements soon makes the value
-            // dense.
+            // Most elements change no register, so check before writing. Stop at the first element that changes a
+            // register, because each check of a sparse value may scan all registers. Adding the remaining elements is
+            // cheaper, because the value soon becomes dense.
             let mut changes = false;
             for element in args.iter_from(2) {
                 changes = hll::would_change(value, element)?;

@@ -44,12 +44,13 @@ fn counts_and_merges() {
     assert!(registers.starts_with("*16384\r\n") && registers.matches(":0\r\n").count() == 16384 - 3);
 }
 
-/// This would take minutes if each element were looked up in the sparse value, or if the self test's values stayed
+/// This test would take minutes if PFADD scanned the sparse value once per element, or if PFSELFTEST kept its values
 /// sparse.
 #[test]
 fn a_long_sparse_value_is_scanned_only_once() {
     let mut node = Node::new();
-    // Two registers of 1, two of 2, and so on. Splitting any pair makes the value longer, and therefore dense.
+    // A sparse value whose registers alternate in pairs: 1, 1, 2, 2, and so on. Changing one register of a pair
+    // lengthens the value, which converts it to the dense encoding.
     let value = [b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80".as_slice(), &[0x81, 0x85].repeat(4096)].concat();
     node.run_args(&[b"set".to_vec(), b"k".to_vec(), value].iter().collect());
     let elements: Vec<String> = (0..300_000).map(|n| n.to_string()).collect();

@@ -117,7 +117,7 @@ pub(crate) fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         if kept > 0 && kept < len {
             trim_to(ctx, key, keep)?;
         }
-        // As in Redis, this runs even if no element was removed.
+        // As in Redis, the `ltrim` event is emitted even if no element was removed.
         after_shrinking(ctx, key, "ltrim", if kept == 0 { Remaining::Nothing } else { Remaining::Some })?;
         ctx.changed(len - kept);
     }

@@ -15,13 +15,15 @@ use crate::resp::write_command;
 /// A buffer that has grown beyond this size is freed instead of reused.
 const MAX_RETAINED_BYTES: usize = 256 * 1024;
 
-/// The number of elements per command in [`Ctx::propagate_in_chunks`]. It is raised if the leading arguments that each
-/// command repeats are long (see [`chunk_elements`]).
+/// The usual number of elements per command in [`Ctx::propagate_in_chunks`]. [`elements_per_chunk`] raises it if the
+/// leading arguments that each command repeats are long.
 const CHUNK_ELEMENTS: usize = 1024;
 
-/// Returns the number of elements per chunk when each chunk repeats `head`. It is `usual`, or the head's size in bytes
-/// if that is larger, so that the repetition costs at most one byte per element. It is even, so that pairs stay
-/// together.
+/// Returns how many elements to put in each command when a long command is split and each part repeats the arguments
+/// `head`.
+///
+/// The result is the larger of `usual` and the size of `head` in bytes, so repeating `head` costs at most one byte per
+/// element. It is rounded up to an even number, so that pairs stay together.
 pub(super) fn chunk_elements(usual: usize, head: &[&[u8]]) -> usize {
     usual.max(head.iter().map(|word| word.len()).sum()).next_multiple_of(2)
 }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::commands::testing::Node;
 
-/// The commands that redis-server 7.0.15 sends to its replicas, with times relative to [`Node::START_MS`]. `!` marks
-/// setup commands. Cases where Basalt differs are listed afterwards, each with its reason.
+/// Pairs of a client command and the commands that redis-server 7.0.15 propagates for it. Times are relative to
+/// [`Node::START_MS`]. A `!` prefix marks a setup command.
 const FORMS: &[(&str, &[&str])] = &[
     ("set k v", &["set k v"]),
     ("set k v ex 100", &["SET k v PXAT 1700000100000"]),
@@ -127,13 +127,13 @@ const FORMS: &[(&str, &[&str])] = &[
 
 /// Cases where Basalt propagates the same effect in a different form than Redis.
 const OWN_FORMS: &[(&str, &[&str])] = &[
-    // Redis drops only the word GET: `set k v`, `set k v nx`. A replica does not need a condition that already held on
-    // the primary.
+    // Redis removes only the GET option and propagates `set k v` or `set k v nx`. Basalt also removes the condition,
+    // because it already held on the primary.
     ("set k v get", &["SET k v"]),
     ("set k w xx get", &["SET k w"]),
     ("set k v xx keepttl get", &["SET k v KEEPTTL"]),
     ("set n v nx get", &["SET n v"]),
-    // Redis repeats the conditions: `PEXPIREAT k 1700000100000 nx`.
+    // Redis also propagates the condition, as in `PEXPIREAT k 1700000100000 nx`.
     ("expire k 100 nx", &["PEXPIREAT k 1700000100000"]),
     ("pexpireat k 4000000000000 gt", &["PEXPIREAT k 4000000000000"]),
     // Redis 7.0 supports neither IFEQ nor DELIFEQ.
@@ -143,7 +143,7 @@ const OWN_FORMS: &[(&str, &[&str])] = &[
     ("set k v ifeq v get px 1", &["SET k v PXAT 1700000000001"]),
     ("delifeq k w", &[]),
     ("delifeq k v", &["DEL k"]),
-    // Redis propagates the call verbatim, so a replica may order elements of equal weight differently.
+    // Redis propagates SORT verbatim, so its replicas may order elements of equal weight differently.
     ("!sadd k b a", &[]),
     ("sort k by w_* alpha get # get none_* store d", &["DEL d", "RPUSH d b \"\" a \"\""]),
     ("sort nokey store d", &["DEL d"]),

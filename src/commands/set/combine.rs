@@ -8,10 +8,12 @@ use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
 use crate::types::set::{Draft, SetRef};
 
-/// Up to this many sets, a union is deduplicated by probing the preceding sets. A union of more sets is built first.
+/// A union of at most this many sets skips duplicates by looking up each member in the preceding sets. A union of more
+/// sets is collected into a temporary set first.
 const MAX_PROBED_SETS: usize = 8;
 
-/// Checks that each key is a set or missing, which counts as a read of each. Returns the keys that exist.
+/// Checks that each key holds a set or is missing, and returns the keys that exist. Each check counts as a read of the
+/// key.
 fn existing_sets<'a>(
     keys: &mut KeyView<'_>,
     args: &Args<'a>,
@@ -202,8 +204,9 @@ impl<'k> Difference<'k> {
         }
     }
 
-    /// Returns whether to remove the other sets' members from a copy of the first set, instead of probing them for each
-    /// of its members. The heuristic matches Redis, because it can affect the encoding of a stored result.
+    /// Chooses the algorithm for a set difference. Returns true to copy the first set and remove the other sets'
+    /// members from the copy. Returns false to look up each member of the first set in the other sets. The choice
+    /// matches Redis, because it can affect the encoding of a stored result.
     fn should_subtract(&self) -> bool {
         let looked_for = self.from.len() * (1 + self.others.len()) / 2;
         looked_for > self.from.len() + self.others.iter().map(|set| set.len()).sum::<usize>()
@@ -271,8 +274,8 @@ fn depends_on_time(sets: &[SetRef<'_>]) -> bool {
     sets.iter().any(|set| set.has_expiries())
 }
 
-/// Propagates the result instead of the command. On a replica, the command would see expired members that are not yet
-/// removed.
+/// Propagates the stored result instead of the command. A replica that ran the command could compute a different
+/// result, because it still sees expired members that are not yet removed.
 fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &Draft) {
     ctx.propagate_as(&[b"DEL", key]);
     ctx.propagate_in_chunks(&[b"SADD", key], result.as_ref().iter().map(Item::to_vec));

@@ -71,7 +71,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let mut chosen = BTreeSet::new();
     ctx.out.array(options.fields().len());
     for member in options.fields() {
-        // A repeated member is evaluated against the result of its first occurrence.
+        // If a member is named twice, its second occurrence sees the expiry that the first occurrence set.
         let is_chosen = chosen.contains(member);
         let old_ms = if is_chosen { Some(at_ms) } else { set.expiry(member) };
         ctx.out.int(if !set.contains(member) || (is_chosen && is_past) {

@@ -14,13 +14,14 @@ use crate::types::lazy_free;
 use crate::types::set::compact;
 use crate::types::set::{Draft, Set, SetRef};
 
-/// If SPOP removes at least this many members for each member that stays, it picks the members that stay instead of
-/// those to remove, as Redis does.
+/// If SPOP removes at least this many times as many members as it keeps, it randomly picks the members to keep instead
+/// of the members to remove. Redis does the same.
 const PICK_SURVIVORS_RATIO: usize = 5;
-/// If more than 1/n of the members are requested, they are picked from a list of all members instead of by random
-/// draws.
+/// If a request asks for more than `len / LIST_ALL_RATIO` members, they are picked from a list of all members instead
+/// of by random draws.
 const LIST_ALL_RATIO: usize = 3;
-/// If fewer than 1/n of the members are unexpired, repeated random draws use a copy of the unexpired members.
+/// If fewer than `len / COPY_UNEXPIRED_RATIO` members are unexpired, repeated random draws use a copy of the unexpired
+/// members.
 const COPY_UNEXPIRED_RATIO: usize = 8;
 
 /// SPOP key [count]
@@ -240,7 +241,8 @@ pub(crate) fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
 }
 
-/// Writes random members. A negative `wanted` writes that many with repetition; otherwise up to `wanted` distinct ones.
+/// Writes random members to the reply. If `wanted` is negative, writes `-wanted` members, which may repeat. Otherwise
+/// writes up to `wanted` distinct members.
 fn write_random(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, rng: Rng) {
     let (len, count) = (set.len(), wanted.unsigned_abs() as usize);
     if len == 0 {

@@ -209,14 +209,14 @@ fn encodings_change_when_redis_changes_them() {
         ("srem i a", "i", "listpack"),
         ("sadd j 1 2 3 4", "j", "intset"),
         ("sadd j a", "j", "hashtable"),
-        // The number of arguments alone selects the table encoding.
+        // SADD with this many arguments creates a hash table, even though all members are the same.
         ("sadd h 1 1 1 1 1 1 1", "h", "hashtable"),
         ("sadd o a b", "o", "listpack"),
         ("sadd o a a a a c", "o", "hashtable"),
         ("smove n p 3", "p", "intset"),
         ("smove m q m3", "q", "listpack"),
-        // Results start as intsets. Intersections start as listpacks unless the smallest set is an intset, and end as
-        // intsets if possible.
+        // The result of a union or difference starts as an intset. The result of an intersection starts as a listpack,
+        // unless the smallest input is an intset. It is converted to an intset at the end if possible.
         ("sunionstore r m", "r", "listpack"),
         ("sinterstore r m m", "r", "listpack"),
         ("sadd t m0 m1", "t", "listpack"),
@@ -225,7 +225,8 @@ fn encodings_change_when_redis_changes_them() {
         ("sadd e 1 2 x", "e", "listpack"),
         ("sinterstore r e n", "r", "intset"),
         ("sdiffstore r n none", "r", "intset"),
-        // With many sets of few members, the members are removed from a copy of the first set.
+        // When many small sets are subtracted, the difference is computed by removing their members from a copy of the
+        // first set.
         ("sadd w 1 x", "w", "listpack"),
         ("sadd y x", "y", "listpack"),
         ("sdiffstore r w y", "r", "intset"),

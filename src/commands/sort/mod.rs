@@ -48,7 +48,8 @@ impl StringList {
         self.spans.push(self.spans[index].clone());
     }
 
-    /// Merges the results of separate lookups. `places` gives the (part, index) source of each string in the result.
+    /// Merges the lists `parts` into one list. For each string of the result, `places` holds the index of its list in
+    /// `parts` and its index within that list.
     pub(crate) fn gather(parts: &[StringList], places: &[(usize, usize)]) -> StringList {
         let mut bytes = Vec::with_capacity(parts.iter().map(StringList::bytes).sum());
         let mut starts = Vec::with_capacity(parts.len());
@@ -140,7 +141,7 @@ enum Get {
     Value(Pattern),
 }
 
-/// The sort key.
+/// The value by which SORT orders the elements, as chosen by the BY option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum By {
     /// The elements keep their stored order.
@@ -181,7 +182,8 @@ pub(crate) fn uses_pattern_keys(name: &str, args: &Args<'_>) -> bool {
     Query::parse(args, variant).is_ok_and(|query| query.patterns().next().is_some())
 }
 
-/// Returns the option, if any, for which a SORT needs permission to read all keys.
+/// Returns `BY` or `GET` if a SORT has a BY pattern or any GET option, in which case it needs ACL permission to read
+/// all keys.
 #[inline]
 pub(crate) fn option_with_pattern(name: &str, args: &Args<'_>) -> Option<&'static str> {
     if !matches!(name, "sort" | "sort_ro") {
@@ -364,8 +366,8 @@ impl Query {
         Ok(order)
     }
 
-    /// Calls `f` with each item of the result. `values` has one list per pattern of [`Query::gets`], parallel to
-    /// `order`.
+    /// Calls `f` with each item of the result. `values` holds one list per GET pattern of [`Query::gets`]. Each list
+    /// has one value per entry of `order`.
     fn for_each(
         &self,
         elements: &StringList,
@@ -398,9 +400,10 @@ impl Query {
         self.for_each(elements, order, values, |part| write_part(out, part));
     }
 
-    /// Writes the reply when all keys are local. Each value is looked up as it is written, because all values together
-    /// may not fit in memory. Stops at the reply limit: a short list can reference a long value so often that reading
-    /// it each time would take minutes.
+    /// Writes the reply when all keys are on this shard. Each GET value is looked up just before it is written, because
+    /// all values together may not fit in memory.
+    ///
+    /// Stops at the reply size limit. Otherwise a list that refers to one long value many times could take minutes.
     fn look_up_and_write(&self, ctx: &mut Ctx<'_>, elements: &StringList, order: &[usize]) {
         ctx.out.array(self.parts(order));
         let (mut value, mut key) = (StringList::default(), Vec::new());
@@ -456,8 +459,8 @@ fn number(text: &[u8]) -> Option<f64> {
     parse_f64(&text[blanks..])
 }
 
-/// Values of at least this size are stored once, however many elements reference them. A list may repeat one element a
-/// million times.
+/// A looked-up value of at least this many bytes is stored only once, however many elements refer to it. This matters
+/// because a list may repeat one element a million times.
 const DEDUP_MIN_BYTES: usize = 64;
 
 /// Looks up the pattern's value for each of `elements`.
@@ -502,7 +505,7 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
     }
 }
 
-/// Elements of a stored result per propagated command.
+/// The number of elements in each command that propagates the result of SORT STORE.
 const ELEMENTS_PER_COMMAND: usize = 64 * 1024;
 
 /// Calls `emit` with each command that propagates a stored result. [`propagated_command_count`] returns their number.

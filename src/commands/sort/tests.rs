@@ -76,7 +76,7 @@ fn patterns_read_external_keys() {
             ("sort l by w_* get # get o_*", "3 three 2 $-1 1 one"),
             ("sort l by w_* get o_* limit 2 1", "one"),
             ("sort l get x_*y", "$-1 between $-1"),
-            // A missing weight counts as 0, or sorts before every string with ALPHA.
+            // A missing weight counts as 0. With ALPHA, it sorts before every string.
             ("sort l by o_* alpha", "2 1 3"),
             ("sort l by none_* desc", "3 2 1"),
             ("sort l by none_*->field", "1 2 3"),

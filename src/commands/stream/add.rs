@@ -8,7 +8,7 @@ use crate::keyspace::KeyView;
 use crate::resp::Args;
 use crate::types::stream::{AppendError, BlockLimits, Id, Keep, MAX_ID_TEXT, NewId, Precision, Stream};
 
-/// An approximate trim without LIMIT removes at most the entries of this many full blocks.
+/// An approximate trim without LIMIT removes at most as many entries as fit in this many stream blocks.
 const BLOCKS_PER_TRIM: u64 = 100;
 const DEFAULT_ENTRIES_PER_TRIM: u64 = 10_000;
 const MAX_ENTRIES_PER_TRIM: u64 = 1_000_000;
@@ -26,7 +26,8 @@ struct Trimmed {
     replay: Replay,
 }
 
-/// How a replica reproduces a trim, independently of its own block boundaries.
+/// How a trim is propagated, so that a replica removes the same entries even if its stream blocks have different
+/// boundaries.
 enum Replay {
     Exactly(Keep),
     Effects(Effects),
@@ -100,8 +101,8 @@ impl Options {
         !self.approximate && self.references.is_none()
     }
 
-    /// Validates the options and returns the requested trim. LIMIT is ignored in a command from a primary, which has
-    /// already applied the limit and only passes on its client's argument.
+    /// Validates the options and returns the requested trim. LIMIT is ignored if the command comes from a primary,
+    /// because the primary has already applied the limit and merely forwards its client's argument.
     fn trim(&self, keys: &KeyView<'_>, limits: BlockLimits) -> Result<Option<Trim>, Error> {
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Error::text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
@@ -265,7 +266,7 @@ pub(crate) fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         i += options.parse_option(args, i)?.ok_or(Error::Syntax)?;
     }
     const NO_STRATEGY: Error = Error::text("ERR syntax error, XTRIM must be called with a trimming strategy");
-    // For XTRIM, the missing strategy is reported before the missing `~`.
+    // If XTRIM lacks both MAXLEN/MINID and the `~` that LIMIT requires, the missing MAXLEN/MINID is reported first.
     if options.keep.is_none() && options.limit == Some(0) {
         return Err(NO_STRATEGY);
     }

@@ -167,7 +167,8 @@ impl Claim {
                 }
             }
         }
-        // Replace an impossible time with the current time: clients compute it from their own clocks.
+        // Replace a negative or future delivery time with the current time, because clients compute the time from their
+        // own clocks.
         if claim.delivered_ms < 0 || claim.delivered_ms > now_ms {
             claim.delivered_ms = now_ms;
         }
@@ -280,7 +281,7 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    /// Pending entries examined per entry that may be claimed.
+    /// XAUTOCLAIM examines at most COUNT times this many pending entries.
     const ATTEMPTS_PER_ENTRY: u64 = 10;
     let now_ms = now_ms(&ctx.keys);
     let min_idle = parse_int_or(args.get(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;

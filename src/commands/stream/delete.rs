@@ -23,7 +23,7 @@ pub(super) enum References {
     Keep,
     /// DELREF: the entry is deleted, and acknowledged in all groups.
     Delete,
-    /// ACKED: the entry is not deleted.
+    /// ACKED: the entry is kept while any consumer group still references it.
     Respect,
 }
 

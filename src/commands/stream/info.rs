@@ -162,11 +162,11 @@ fn write_consumer(out: &mut Writer<'_>, group: &Group, consumer: &Consumer, show
     }
 }
 
-/// Returns the node count of the radix tree that Redis would build from the block IDs: a leaf per block, a node per
-/// fork, and a node per run of bytes between those.
+/// Returns the number of nodes in the radix tree that Redis would build from the block IDs. That tree has one leaf per
+/// block, one node per branching point, and one node per unbranched run of bytes.
 fn radix_tree_nodes(log: &Log) -> usize {
     let mut nodes = log.blocks().max(1);
-    // The depths at which earlier IDs diverge from the last one, in ascending order.
+    // The byte offsets at which earlier block IDs diverge from the most recent block ID, in ascending order.
     let mut forks: Vec<usize> = Vec::new();
     let mut last: Option<[u8; ID_BYTES]> = None;
     for id in log.block_ids().map(Id::to_bytes) {
@@ -187,8 +187,8 @@ fn radix_tree_nodes(log: &Log) -> usize {
     nodes
 }
 
-/// Pops the forks that are deeper than the depth `below`. Returns the number of radix tree nodes for those forks and
-/// for the runs of bytes that lead to them.
+/// Pops the branching points deeper than `below` from `forks`. Returns the number of radix tree nodes for these
+/// branching points and for the unbranched runs of bytes that lead to them.
 fn close_forks(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
     let mut nodes = 0;
     while let Some(fork) = forks.pop_if(|fork| Some(*fork) > below) {
@@ -197,8 +197,8 @@ fn close_forks(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
     nodes
 }
 
-/// Returns 1 if a run of bytes separates the node at `depth` from its parent `fork`, else 0. The fork itself holds the
-/// first byte.
+/// Returns the number of radix tree nodes (0 or 1) for the unbranched bytes between the branching point at depth `fork`
+/// and its child at `depth`. The first of those bytes is stored in the branching node itself.
 fn run_above(depth: usize, fork: Option<usize>) -> usize {
     usize::from(depth > fork.map_or(0, |fork| fork + 1))
 }

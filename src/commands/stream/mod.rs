@@ -262,8 +262,8 @@ pub(crate) fn xdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
 pub(crate) fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let id = parse_id(args.get(2))?;
-    // Skip the check against the largest deleted ID for replicated commands. Redis 7.0 accepts a smaller ID, so its
-    // replication stream and append-only files can contain one.
+    // Skip the check against the largest deleted ID for replicated commands. Redis 7.0 accepts a last ID below the
+    // largest deleted ID, so its replication stream and append-only files can contain such an XSETID.
     let checks_deleted = !ctx.keys.is_from_primary();
     let (mut entries_added, mut max_deleted_id) = (None, Id::MIN);
     for i in (3..args.len()).step_by(2) {

@@ -44,7 +44,7 @@ enum Keyword {
     Count,
     Group,
     NoAck,
-    /// The last option. All remaining arguments belong to it.
+    /// STREAMS, which is always the last option. All remaining arguments are keys and IDs.
     Streams,
 }
 
@@ -76,7 +76,8 @@ pub(crate) fn streams(args: &Args<'_>) -> Option<KeyRange> {
     None
 }
 
-/// Returns the first half of the arguments from `first` on: the keys. Returns `None` if keys and IDs cannot pair up.
+/// Returns the indices of the keys, which are the first half of the arguments from `first` on. Returns `None` if the
+/// arguments cannot be split into equally many keys and IDs.
 fn first_half(args: &Args<'_>, first: usize) -> Option<Range<usize>> {
     let count = args.len() - first;
     count.is_multiple_of(2).then_some(first..first + count / 2)

@@ -51,7 +51,8 @@ fn approximate_trims_go_to_replicas_as_exact_ones() {
     assert_eq!(node.ask("EXISTS s"), ":1\r\n", "an empty stream stays");
 }
 
-/// A Redis primary rewrites its client's `~` and LIMIT to this form.
+/// A Redis primary propagates an approximate trim as an exact trim that still has the client's LIMIT, so a replica must
+/// accept that combination.
 #[test]
 fn a_primary_may_give_a_limit_with_an_exact_trim() {
     let mut node = node();
@@ -134,7 +135,8 @@ fn streams_in_resp3() {
     assert!(node.ask("XINFO CONSUMERS s g").starts_with("*1\r\n%4\r\n$4\r\nname\r\n$5\r\nalice\r\n"));
 }
 
-/// Redis 7.2 distinguishes a consumer's attempts (seen) from its successful reads (active).
+/// In Redis 7.2, a consumer's seen time records its last read attempt, and its active time records its last successful
+/// read.
 #[test]
 fn seen_and_active() {
     let mut node = with_group();

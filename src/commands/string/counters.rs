@@ -32,7 +32,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64) -> Outcome {
     let old = match ctx.keys.string_for_write(key)? {
         None => 0,
         Some(StrRef::Int(n)) => n,
-        // A number that was written bytewise (APPEND, SETRANGE).
+        // A number can be stored as text, for example after APPEND or SETRANGE.
         Some(StrRef::Inline(bytes)) => int(bytes)?,
         Some(StrRef::Shared(bytes)) => int(bytes)?,
     };

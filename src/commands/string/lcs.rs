@@ -166,8 +166,8 @@ fn runs(a: &[u8], b: &[u8]) -> (Vec<Run>, u32) {
     (runs, len)
 }
 
-/// Returns the length of the longest common subsequence. Calls `up_is_longer` with the positions of each pair of
-/// differing bytes where skipping the byte of `a` gives a longer result than skipping the byte of `b`.
+/// Returns the length of the longest common subsequence of `a` and `b`. Calls `up_is_longer(i, j)` whenever `a[i]`
+/// differs from `b[j]` and skipping `a[i]` gives a longer subsequence than skipping `b[j]`.
 fn prefix_lengths(a: &[u8], b: &[u8], mut up_is_longer: impl FnMut(usize, usize)) -> u32 {
     // `lengths[j + 1]` is the LCS length of the processed prefix of `a` and the first `j + 1` bytes of `b`.
     let mut lengths = vec![0u32; b.len() + 1];

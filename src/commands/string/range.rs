@@ -72,8 +72,8 @@ pub(crate) fn getrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let range = range.start as usize..range.end as usize;
     match value {
-        // Copy a range that is less than half of the value. A slice would keep the whole value allocated until the
-        // client reads it, even if the key is deleted.
+        // Copy the range if it is less than half of the value. A shared slice would keep the whole value allocated
+        // until the client reads the reply, even if the key is deleted.
         StrRef::Shared(bytes) if range.len() < bytes.len() / 2 => {
             ctx.out.bulk_shared(&Bytes::copy_from_slice(&bytes[range]));
         }

@@ -86,7 +86,8 @@ enum Reply {
 
 struct Options<'a> {
     condition: Condition,
-    /// IFEQ, IFNE, IFDEQ or IFDNE, with its operand. Redis accepts and propagates NX or XX after it, but not before.
+    /// The IFEQ, IFNE, IFDEQ or IFDNE option and its operand. As in Redis, NX or XX may follow this option but may not
+    /// precede it.
     comparison: Option<(Comparison, &'a [u8])>,
     reply: Reply,
     lifetime: Lifetime<'a>,

@@ -122,7 +122,7 @@ fn expiry_follows_the_clock() {
             ("pttl b", ":10001\r\n"),
         ],
     );
-    // A key still exists during its last millisecond.
+    // A key still exists in the millisecond of its expiry time.
     node.now_ms += 10_000;
     check(&mut node, &[("pttl a", ":0\r\n"), ("get a", "$1\r\nv\r\n")]);
     node.now_ms += 1;
@@ -162,7 +162,8 @@ fn large_values_are_taken_over_and_shared() {
     }
 }
 
-/// An unread reply is accounted by its length, so it must not retain more memory than that.
+/// An unread reply is accounted for by its length, so a reply with a small range of a value must not keep the whole
+/// value allocated.
 #[test]
 fn a_small_part_does_not_hold_on_to_the_whole() {
     let value = Bytes::from(vec![b'x'; 4 * ATTACH_MIN_BYTES]);

@@ -10,7 +10,7 @@ const fn admin(name: &'static str, arity: i16) -> Command {
     cluster(name, arity).flags(Flags::ADMIN)
 }
 
-/// A subcommand that changes the node table.
+/// Returns the entry of a CLUSTER subcommand that changes the table of cluster nodes.
 const fn change(name: &'static str, arity: i16) -> Command {
     admin(name, arity).flags(Flags::NO_ASYNC_LOADING)
 }

@@ -14,7 +14,8 @@ const fn key_after(word: &'static str, from: i8, parser: KeyParser) -> KeySpec {
     KeySpec::new(BeginSearch::Keyword(word, from), one, OW_UPDATE).found_by(parser)
 }
 
-/// STORE and STOREDIST name the same destination and only one applies, so the first specification finds it.
+/// A key parser that finds no key. STORE and STOREDIST have one key specification each, but a call has only one
+/// destination, which the first specification already finds.
 const NO_KEYS: KeyParser = |_| None;
 
 const BY_MEMBER: &str = "O(N) where N is the number of members asked for.";

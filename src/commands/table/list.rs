@@ -14,7 +14,7 @@ const WAITS: Flags = Flags::BLOCKING.or(Flags::BARRIER);
 const BY_LENGTH: &str = "O(N) where N is the length of the list.";
 const BY_COUNT: &str = "O(N) where N is the number of elements.";
 const BY_KEYS_AND_COUNT: &str = "O(N+M) where N is the number of keys and M the number of elements returned.";
-/// The cost of reaching an element in a tree of nodes.
+/// The complexity of accessing a list element by index. It is logarithmic because the list's nodes form a tree.
 const BY_INDEX: &str = "O(log(N)) where N is the length of the list.";
 
 const MOVES: &[KeySpec] = &[first(RW_ACCESS_DELETE), KeySpec::one(2, RW_INSERT)];

@@ -63,8 +63,8 @@ const fn replicaof(name: &'static str) -> Command {
         .flags(ROLE_CHANGE_FLAGS.or(Flags::NO_ASYNC_LOADING))
 }
 
-/// The flags of commands that change the node's role. `SYNC_FLAGS` is for those that turn a connection into a replica
-/// link.
+/// The flags of commands that change the node's replication role. Commands that turn a connection into a replication
+/// link use `SYNC_FLAGS` instead.
 const ROLE_CHANGE_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::BARRIER);
 const SYNC_FLAGS: Flags = SAVE_FLAGS.or(Flags::NO_MULTI);
 

@@ -7,16 +7,16 @@ const RECORDED: &str = include_str!("redis-7.0.15.txt");
 
 /// Differences from Redis 7.0.15 that Redis 7.2 introduced: (command, column, Basalt's value).
 const CHANGED: &[(&str, &str, &str)] = &[
-    // These accept a command line of one word, although it has no keys.
+    // In Redis 7.2, these subcommands also accept a command name without arguments.
     ("command|getkeys", "arity", "-3"),
     ("command|getkeysandflags", "arity", "-3"),
-    // These are allowed while loading; the first three only in later versions.
+    // These subcommands are allowed while loading. Redis allows the first three only in later versions.
     ("cluster|info", "flags", "loading,stale"),
     ("cluster|myid", "flags", "loading,stale"),
     ("cluster|nodes", "flags", "loading,stale"),
     ("cluster|shards", "flags", "loading,stale"),
     ("cluster|slots", "flags", "loading,stale"),
-    // Hints for cluster proxies were completed or corrected.
+    // Redis 7.2 added or corrected these command tips for cluster proxies.
     ("acl|deluser", "tips", "request_policy:all_nodes,response_policy:all_succeeded"),
     ("acl|save", "tips", "request_policy:all_nodes,response_policy:all_succeeded"),
     ("acl|setuser", "tips", "request_policy:all_nodes,response_policy:all_succeeded"),
@@ -35,12 +35,13 @@ const CHANGED: &[(&str, &str, &str)] = &[
     ("wait", "categories", "slow,blocking,connection"),
     ("bzpopmax", "flags", "write,blocking,fast"),
     ("bzpopmin", "flags", "write,blocking,fast"),
-    // Valkey 8: like any command that cannot be queued, these abort the transaction they are sent in.
+    // As in Valkey 8, MULTI and WATCH abort a transaction that they are sent in, like any other command that cannot be
+    // queued.
     ("multi", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
     ("watch", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
-    // Valkey 9: NO ONE.
+    // Valkey 9 added CLUSTER REPLICATE NO ONE.
     ("cluster|replicate", "arity", "-3"),
-    // WITHSCORE is new.
+    // Redis 7.2 added the WITHSCORE option.
     ("zrank", "arity", "-3"),
     ("zrevrank", "arity", "-3"),
     ("scan", "tips", "nondeterministic_output,request_policy:special,response_policy:special"),
@@ -204,7 +205,7 @@ fn every_entry_is_complete() {
         assert!(command.keys.iter().all(|spec| !is_option(spec) || spec.parser.is_some()), "{name}");
         match command.handler {
             Handler::Container => assert!(!command.subcommands.is_empty() && command.arity == -2, "{name}"),
-            // A data handler needs key specifications. The HELP of a container of data handlers has none.
+            // A command with a data handler needs key specifications, unless it is a HELP subcommand.
             Handler::Data(_) => {
                 assert!(!command.keys.is_empty() || name.ends_with("|help") || name == "pfselftest", "{name}");
             }
@@ -238,7 +239,7 @@ fn order_within_a_pipeline() {
     }
     let waits = |command: &Command| !has_no_keys(command) && command.flags.has(Flags::BARRIER);
     let with_keys: Vec<String> = every().filter(|(_, command)| waits(command)).map(|(name, _)| name).collect();
-    // Commands that may block or need undeclared keys. They must stay in order with the replies to earlier commands.
+    // These commands may block or access undeclared keys, so they must wait until earlier commands have replied.
     let expected = [
         &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin", "xread", "xreadgroup"]
             [..],

@@ -333,8 +333,8 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
     Ok(())
 }
 
-/// Propagates the result instead of the command. On a replica, the command would see expired members that are not yet
-/// removed.
+/// Propagates the stored result instead of the command. A replica that ran the command could compute a different
+/// result, because it still sees expired members that are not yet removed.
 fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList) {
     let words = result.iter().flat_map(|(name, score)| [DoubleText::of(score).as_bytes().to_vec(), name.to_vec()]);
     ctx.propagate_as(&[b"DEL", key]);

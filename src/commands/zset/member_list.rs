@@ -94,8 +94,8 @@ impl Index {
     }
 }
 
-/// Stores the sorted `result` as a sorted set and replies with its size. Replaces any existing value and its expiry.
-/// `changes` is the change count for a non-empty result.
+/// Stores the sorted `result` as a sorted set and replies with its size. Replaces any existing value and its expiry. If
+/// `result` is not empty, `changes` is added to the command's change counter.
 pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, changes: u64) {
     put(ctx, key, result, name, changes);
     ctx.out.int(result.len() as i64);

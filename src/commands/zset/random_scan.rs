@@ -124,7 +124,7 @@ pub(crate) fn zscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 if options.matches(name) {
                     found.push(name);
                     if !options.names_only {
-                        // In Redis, a small set drops the sign of zero.
+                        // Adding zero turns -0 into 0, as Redis does for a small sorted set.
                         found.push(DoubleText::of(entry.score + 0.0).as_bytes());
                     }
                 }

@@ -35,8 +35,8 @@ struct Query<'a> {
     with_scores: bool,
 }
 
-/// The options that a range command accepts. A `Some` value is fixed by the command's name and cannot be given as an
-/// option.
+/// Describes which options a range command accepts. A field is `Some` if the command's name already fixes that choice,
+/// as ZREVRANGE fixes the direction. The matching option is then rejected.
 #[derive(Clone, Copy)]
 struct RangeSyntax {
     by: Option<By>,

@@ -76,7 +76,7 @@ fn small_sets_become_large_ones() {
     assert_eq!(encoding(&mut node, "long"), small);
     node.run("zincrby long 1 longer");
     assert_eq!(encoding(&mut node, "long"), large);
-    // The number of pairs alone selects the large encoding, even if they all name one member.
+    // ZADD with this many pairs creates the large encoding, even if all pairs name the same member.
     node.run("zadd pairs 1 a 1 a 1 a 1 a 1 a");
     assert_eq!((node.ask("zcard pairs"), encoding(&mut node, "pairs")), (":1\r\n".into(), large.into()));
     node.run("zadd more 1 a");
@@ -85,7 +85,7 @@ fn small_sets_become_large_ones() {
     node.run("zrangestore d z 0 -1");
     node.run("zunionstore u 2 z long");
     assert_eq!((encoding(&mut node, "d"), encoding(&mut node, "u")), (small.into(), large.into()));
-    // Long members that are not in the result do not count.
+    // A long member of an input set does not affect the result's encoding unless the result contains it.
     node.run("zinterstore i 2 z u aggregate min");
     node.run("zdiffstore e 2 u long");
     assert_eq!((encoding(&mut node, "i"), encoding(&mut node, "e")), (small.into(), small.into()));
@@ -194,7 +194,7 @@ fn plain_sets_among_the_sources() {
     );
 }
 
-/// This would take an hour if each call scanned all members of a set.
+/// This test would take an hour if ZINTERCARD with LIMIT scanned all members of a set.
 #[test]
 fn a_count_ends_at_the_limit() {
     let mut node = Node::new();

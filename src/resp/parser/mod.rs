@@ -43,11 +43,11 @@ pub const UNAUTHENTICATED_MAX_BULK_BYTES: u64 = 16 * 1024;
 /// A bulk string of this many bytes or more is received into its own allocation.
 pub const LARGE_MIN_BYTES: usize = ATTACH_MIN_BYTES;
 
-/// The largest input that the 32-bit offsets in spans can address. Large payloads are stored separately, so a command
-/// needs about a quarter of a million arguments to reach it.
+/// The maximum size of a command in the input buffer, which is limited by the 32-bit offsets in spans. Large payloads
+/// are stored separately, so a command needs about 250,000 arguments to reach this size.
 const MAX_INPUT_BYTES: usize = u32::MAX as usize - 1;
 
-/// The capacity that [`Parser::reset`] retains after an unusually long command.
+/// The number of spans for which [`Parser::reset`] keeps capacity after an unusually long command.
 const KEEP_SPANS: usize = 1024;
 const KEEP_SCRATCH_BYTES: usize = MAX_INLINE_BYTES_DEFAULT;
 
@@ -89,7 +89,7 @@ pub enum ProtocolError {
     UnbalancedQuotes,
     UnauthenticatedMultibulk,
     UnauthenticatedBulk,
-    /// 4 GiB of small arguments, more than spans can address; Redis has no such bound.
+    /// The command has more than 4 GiB of small arguments, which spans cannot address. Redis has no such limit.
     TooBigCommand,
 }
 
@@ -132,8 +132,9 @@ pub enum Parsed {
     Nothing { consumed: usize },
     /// The command is incomplete. Call again with the same bytes followed by more.
     Incomplete,
-    /// A large bulk string has started. Keep `input[..header]` and pass the following bytes to [`Parser::large`] until
-    /// it is full. Then call again with the kept bytes, directly followed by the bytes after the payload.
+    /// A large bulk string has started. The caller keeps `input[..header]` and feeds the following bytes to
+    /// [`Parser::large`] until the payload is complete. It then calls `parse` again with `input[..header]`, directly
+    /// followed by the bytes after the payload.
     Large { header: usize },
 }
 
@@ -149,7 +150,7 @@ enum Stage {
     Payload(usize),
     /// Within a payload that goes to `large`. The input resumes at `pos` with the bytes after the payload.
     Large,
-    /// After the command. The next byte belongs to another command.
+    /// The command is complete. The next byte belongs to the next command.
     Done,
 }
 
@@ -318,7 +319,7 @@ impl Parser {
         let Some(end) = self.find_cr(input, limits, ProtocolError::TooBigBulkCount)? else {
             return Ok(Some(Parsed::Incomplete));
         };
-        // If the line is empty, its `\r` is reported in place of the `$`.
+        // If the line is empty, the error message names its `\r` as the unexpected byte.
         if input[self.pos] != b'$' {
             return Err(ProtocolError::ExpectedDollar(input[self.pos]));
         }

@@ -26,7 +26,8 @@ struct Feeder {
     peak_input_bytes: usize,
 }
 
-/// Returns the whole command, unless it is inline or has separately allocated arguments.
+/// Returns the expected result of `Args::frame`: the whole command, or `None` if it is an inline command or has
+/// separately allocated arguments.
 fn frame_expected<'a>(command: &'a [u8], args: &Args<'_>) -> Option<&'a [u8]> {
     let whole = command.starts_with(b"*") && (0..args.len()).all(|i| args.separate(i).is_none());
     whole.then_some(command)
@@ -274,7 +275,7 @@ proptest! {
     }
 }
 
-/// A small local generator, so that the seed alone determines a run.
+/// A small random number generator, so that the seed alone determines a fuzzing run.
 struct Random(u64);
 
 impl Random {
