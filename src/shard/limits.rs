@@ -9,23 +9,26 @@ pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES, MAX_PEN
 pub const COMMANDS_PER_TURN: usize = 4096;
 
 /// Maximum output bytes that a connection may produce per turn, not counting the last reply. This lets
-/// [`OUTPUT_PAUSE_BYTES`] and `client-output-buffer-limit` apply before a whole pipeline's replies are written.
+/// [`OUTPUT_PAUSE_BYTES`] and `client-output-buffer-limit` apply before all replies of a pipeline are written.
 pub const OUTPUT_PER_TURN_BYTES: usize = 1024 * 1024;
 
-/// Command time that all heavy clients of a shard share per tick. The command that exceeds it finishes, and the rest
-/// wait.
+/// Length of the time slice that all heavy clients of a shard share per tick. A command that overruns the slice
+/// finishes, and the remaining commands wait for the next slice.
 pub const SLICE_NS: u64 = 50_000;
-/// The slice on a shard that has served no light client for [`LIGHT_CLIENTS_SEEN_MS`]. Fewer ticks cost less.
+/// Length of the time slice on a shard that has served no light client for [`LIGHT_CLIENTS_SEEN_MS`]. Longer slices
+/// mean fewer ticks and so less overhead.
 pub const LONG_SLICE_NS: u64 = 500_000;
 pub const LIGHT_CLIENTS_SEEN_MS: u64 = 100;
-/// Number of heavy clients in the run queue at which their replies are sent together. With fewer, the executor would
-/// idle while they all prepare their next requests.
+/// Once this many heavy clients are in the run queue, their replies are sent together. Doing that for fewer clients
+/// would leave the executor idle while they all prepare their next requests.
 pub const GATHER_HEAVY_CLIENTS: usize = 4;
 /// Time that one heavy client may run in consecutive slices before it moves to the back of the run queue.
 pub const HEAVY_TURN_NS: u64 = 1_000_000;
-/// Maximum batches from other shards that wait for a time slice. Nothing else bounds the batches of disconnected
-/// clients. Beyond this limit, one batch runs for each that arrives. The limit does not apply to batches queued after a
-/// light or split batch: they wait until their sender has received its answers ([`MAX_ANSWERS_IN_FLIGHT`]).
+/// Maximum number of batches from other shards that may wait for a time slice. Nothing else bounds the batches of
+/// disconnected clients. At the limit, each arriving batch causes one waiting batch to run.
+///
+/// Batches queued after a light client's batch or a split batch are exempt. They wait until the sending shard has
+/// received the earlier replies ([`MAX_ANSWERS_IN_FLIGHT`]).
 pub const HEAVY_BATCHES_WAITING: usize = 1024;
 
 /// Commands per batch to another shard. A full batch is sent before the end of the tick.
@@ -41,8 +44,9 @@ pub const COALESCE_BYTES: usize = 16 * 1024;
 /// Maximum batches in the outbox to another shard. Beyond it, the clients that feed the outbox are not read.
 pub const OUTBOX_BATCHES: usize = 64;
 
-/// Maximum unreceived messages to another shard while its held-back commands keep running. Each may be an answer of
-/// [`OUTPUT_PER_TURN_BYTES`], and a descheduled executor receives none.
+/// Held-back commands from another shard run only while at most this many messages to that shard are still unreceived.
+/// Each message may carry [`OUTPUT_PER_TURN_BYTES`] of replies, and they would pile up while the receiving executor is
+/// descheduled.
 pub const MAX_ANSWERS_IN_FLIGHT: usize = 4;
 
 /// Maximum buffered input of a paused client. Beyond it, the socket is not read until the client resumes.
@@ -62,11 +66,12 @@ pub const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 /// Number of blocked clients checked for a hang-up per housekeeping round.
 pub const HANG_UP_CHECKS_PER_ROUND: usize = 256;
 
-/// Maximum blocked readers, in addition to the first, that are served each time a stream's key is lent to their shard.
-/// Serving them occupies that shard for some milliseconds.
+/// When a stream's key is lent to a shard to serve a blocked reader, at most this many additional blocked readers are
+/// served with it. Serving that many occupies the shard for a few milliseconds.
 pub const READERS_PER_VISIT: usize = 1024;
 
-/// Number of commands whose keys are fetched from other shards together, in a block that has locked everything.
+/// In a MULTI block that has locked the whole node, keys are fetched from other shards for this many commands at a
+/// time.
 pub const COMMANDS_PER_FETCH: usize = 256;
 
 /// Maximum keys per shard that a writable replica expires itself. Further keys stay until a client writes to them.
@@ -102,7 +107,8 @@ pub const GATHER_TICKS: u32 = 4;
 /// most that any primary allows, since the primary's `proto-max-bulk-len` may differ.
 pub const MAX_STRING_BYTES: u64 = crate::resp::parser::MAX_BULK_BYTES;
 
-/// Slots whose keys CLUSTER SLOT-STATS counts before it yields. Each covers at most one segment per database.
+/// Number of slots whose keys CLUSTER SLOT-STATS counts before it yields. Counting a slot visits at most one segment
+/// per database.
 pub const SLOTS_COUNTED_PER_TURN: u16 = 64;
 
 /// Bytes of RESTORE commands that MIGRATE serialises per turn. It continues once the target has answered them.
@@ -113,7 +119,8 @@ pub const MIGRATE_REPLY_BYTES: usize = 4096;
 /// `MIGRATE_LINK_IDLE`.
 pub const MIGRATE_CACHED_LINKS: usize = 64;
 pub const MIGRATE_LINK_IDLE: Duration = Duration::from_secs(10);
-/// Keys of lost slots that a shard removes per tick: a fraction of a millisecond.
+/// Maximum keys that a shard removes per tick from slots that the node has lost. This takes a fraction of a
+/// millisecond.
 pub const KEYS_REMOVED_PER_STEP: usize = 1024;
 
 /// Output that is held back in a cluster while a MULTI block runs, so that MOVED can replace it if the slot is lost.
@@ -127,8 +134,8 @@ pub const UNDELIVERED_BUS_BYTES: usize = 256 << 20;
 
 /// How long a script runs before it yields to other clients.
 pub const SCRIPT_SLICE: Duration = Duration::from_millis(1);
-/// Script age after which whole-node lock requests wait for it outside the lock queues. For a shorter script that would
-/// only add messages.
+/// Once a script has run this long, requests for the whole-node lock wait for it without entering the lock queues.
+/// Doing that for shorter scripts would only add messages.
 pub const SCRIPT_LONG_AFTER: Duration = Duration::from_millis(10);
 /// Script age after which SCRIPT KILL applies to it, unless `busy-reply-threshold` is lower.
 pub const SCRIPT_KILLABLE_AFTER: Duration = Duration::from_millis(100);
@@ -139,8 +146,8 @@ pub const SCRIPT_FETCHES: usize = 256;
 pub const SCRIPT_DEFERRED_BYTES: usize = 16 << 20;
 /// Interval at which a snapshot or a role change retries the whole-node lock while a script is busy.
 pub const BUSY_RETRY: Duration = Duration::from_millis(100);
-/// Maximum locks per shard that are marked busy because they wait for a script. Commands queued after further locks
-/// wait instead of being refused.
+/// Maximum locks per shard that are marked busy because their request waits for a busy script. Commands that queue for
+/// a marked lock are refused with BUSY. Beyond this limit, they wait instead.
 pub const BUSY_LOCKS: usize = 32;
 /// Maximum waiting or suspended scripts per shard, including those of disconnected clients. Further scripts are
 /// refused.
@@ -154,14 +161,15 @@ pub const MOVE_STALL_TIMEOUT: Duration = Duration::from_millis(5);
 pub const MOVE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Cooldown after a move, during which a connection is not moved again for its keys or its load.
 pub const MOVE_COOLDOWN_MS: u64 = 1000;
-/// Connections examined per round of placement. The next round continues after them.
+/// Number of connections examined in each round of deciding which connections to move to another shard. The next round
+/// continues with the following ones.
 pub const CLIENTS_WEIGHED_PER_ROUND: usize = 4096;
-/// Interval at which a query over all clients checks whether those in transit have arrived.
+/// Polling interval at which a query over all clients checks whether the clients moving between shards have arrived.
 pub const TRANSIT_POLL: Duration = Duration::from_micros(100);
 /// Command time between two samples of slot heat (time spent per slot) and client affinity (which shard owns a client's
 /// keys).
 pub const SAMPLE_PERIOD_US: u32 = 40;
-/// Maximum sample periods that one sample represents: one second.
+/// Maximum number of sampling periods that one load sample may represent. This amounts to one second.
 pub const MAX_PERIODS_PER_SAMPLE: u32 = 25_000;
 /// Maximum buffered samples of slot heat. Further samples are dropped.
 pub const HEAT_SAMPLES: usize = 8192;

@@ -77,7 +77,7 @@ pub(crate) struct Shard {
     gates: pipeline::admission::Gates,
     stop: bool,
 
-    // Parts
+    // Components of the shard
     /// Routes and limits of the command pipeline.
     dispatch: pipeline::Dispatch,
     /// The keyspace, with expiry, eviction, the write log and snapshots.
@@ -344,7 +344,7 @@ impl Shard {
         self.evictor().enforce_maxmemory();
     }
 
-    /// Runs `f` with mutable access to both a connection and the shard. Returns `None` if the client is gone.
+    /// Runs `f` with mutable access to both a connection and the shard. Returns `None` if the client has disconnected.
     fn with_connection<R>(&mut self, socket: SocketId, f: impl FnOnce(&mut Shard, &mut Connection) -> R) -> Option<R> {
         let mut connection = self.clients.remove(socket)?;
         let result = f(self, &mut connection);

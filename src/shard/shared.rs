@@ -26,7 +26,8 @@ pub(crate) struct Shared {
     per_shard: Box<[OnceLock<Box<PerShard>>]>,
     /// Number of active shards. The first `active` shards get connections, and the others sleep.
     pub active: AtomicUsize,
-    /// The shard that gets no new connections because its hot slot would delay them; `usize::MAX` if there is none.
+    /// The shard that gets no new connections, because commands on its hot slot would delay them. `usize::MAX` if there
+    /// is no such shard.
     pub avoided: AtomicUsize,
     pub(super) processors: Processors,
     /// The slot map at start-up.
@@ -82,17 +83,17 @@ pub(crate) struct Shared {
 #[repr(align(128))]
 #[derive(Default)]
 pub(super) struct PerShard {
-    /// Its node id under `core-endpoints`, outside a cluster.
+    /// The shard's node id when `core-endpoints` presents each shard as a node, outside cluster mode.
     pub node_id: String,
-    /// Number of clients, including those assigned to it and still in transit.
+    /// Number of the shard's clients, including those assigned to the shard but still in transit.
     pub clients: AtomicUsize,
-    /// Number of evictable keys at its last check. Maintained only while `maxmemory` is set.
+    /// Number of evictable keys that the shard last published. Maintained only while `maxmemory` is set.
     pub evictable: AtomicUsize,
-    /// Number of changes to its data. May be slightly stale.
+    /// Number of changes to the shard's data. May be slightly stale.
     pub changes: AtomicU64,
-    /// Whether it has replies waiting for an fsync.
+    /// Whether the shard has replies waiting for an fsync.
     pub awaits_disk: AtomicBool,
-    /// Invalidations for its clients.
+    /// Tracking invalidations waiting for delivery to the shard's clients.
     pub inbox: Inbox,
 }
 
@@ -146,7 +147,8 @@ impl Shared {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// Starts the node on the fewest shards allowed, or on the most if it has data to load from files or a primary.
+    /// Chooses the number of active shards at start-up: the minimum allowed, or the maximum if the node has data to
+    /// load from files or a primary.
     pub(crate) fn choose_initial_shards(&mut self, config: &Config, restores: bool) {
         let shards = self.initial_slots.shard_count();
         let (least, most) = config.active_shards(shards).into_inner();

@@ -18,7 +18,7 @@ use crate::shard::{Arrival, Env, Message, Shard, ShardIo};
 const REFUSED_FULL: &[u8] = b"-ERR max number of clients reached\r\n";
 pub(super) const REFUSED_PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";
 
-/// Refuses a new connection or assigns it to a shard. Returns it if this shard is to serve it.
+/// Refuses a new connection or assigns it to a shard. Returns the connection if this shard was chosen to serve it.
 pub(in crate::shard) fn accept(
     env: &Env,
     users: &Users,
@@ -46,7 +46,7 @@ pub(in crate::shard) fn accept(
     assign_to_shard(env, io, Arrival { fd, ends, listener })
 }
 
-/// Gives an accepted connection to a shard. Returns it if that is this shard.
+/// Assigns an accepted connection to a shard. Returns the connection if this shard was chosen.
 pub(super) fn assign_to_shard(env: &Env, io: &mut ShardIo, arrival: Arrival) -> Option<Arrival> {
     // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
     let target = if arrival.listener == LISTENER_SHARD { env.id } else { shard_with_fewest_clients(env) };

@@ -1,5 +1,5 @@
-//! Closing connections: on request, when a client has been idle for `timeout`, or when the peer has gone without an
-//! event.
+//! Closing connections: on request, when a client has been idle for `timeout`, or when the peer has disconnected
+//! without the kernel reporting it.
 
 use std::os::fd::RawFd;
 

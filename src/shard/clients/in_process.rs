@@ -23,7 +23,8 @@ pub(crate) const SIGNAL_TOKEN: u32 = 1;
 /// Maximum number of connections waiting for the first shard. Further ones are refused.
 const MAX_WAITING: usize = 32;
 
-/// Whether a client may use a node on which the default user, or the `user` that it will log in as, has no password.
+/// Whether an in-process client is accepted when the default user, or the `user` that the client will log in as, has no
+/// password.
 pub(crate) enum OpenNode {
     /// Allowed, subject to protected mode.
     Allowed,
@@ -70,7 +71,7 @@ impl InProcess {
         self.state().config = config;
     }
 
-    /// Makes the shard of `io` accept these connections.
+    /// Makes the shard that owns `io` accept in-process connections.
     pub(crate) fn listen(&self, io: &mut ShardIo) {
         io.watch(SIGNAL_TOKEN, self.signal.fd());
     }

@@ -42,7 +42,7 @@ pub(crate) struct NewListeners {
     pub wanted: Vec<(u32, SocketAddr)>,
 }
 
-/// Opens the listeners that the node starts with, for each shard.
+/// Opens the node's initial listening sockets and returns them grouped by shard.
 pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
     let nothing: Vec<_> = (0..shards).map(|_| Vec::new()).collect();
     // Tools that launch many servers match this text to try the next port.
@@ -60,7 +60,7 @@ pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, Str
     Ok(listeners)
 }
 
-/// Opens a port at the addresses of `bind` for a single executor.
+/// Opens listeners on `port` at every `bind` address, for use by a single executor.
 pub(crate) fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, String> {
     let nothing = [Vec::new()];
     let mut opening = Opening::new(config, &nothing, ADDRESS_RELEASE_TIMEOUT);
@@ -164,7 +164,7 @@ impl<'a> Opening<'a> {
         }
     }
 
-    /// Makes the `owners` listen on this port at every `bind` address. Returns the number of addresses.
+    /// Makes the shards in `owners` listen on `port` at every `bind` address. Returns the number of addresses.
     fn open_port(&mut self, config: &Config, port: u16, owners: Range<usize>, token: u32) -> Result<usize, String> {
         let mut listening = 0;
         for host in &config.bind {
@@ -181,7 +181,7 @@ impl<'a> Opening<'a> {
         Ok(listening)
     }
 
-    /// Makes the `owners` share an address, which must not otherwise be in use.
+    /// Makes the shards in `owners` listen on `address`. Fails if anything else uses the address.
     fn open_address(&mut self, address: SocketAddr, owners: Range<usize>, token: u32) -> Result<(), ListenError> {
         if self.new.wanted.iter().any(|(_, other)| net::overlap(*other, address)) {
             let error = io::Error::other(

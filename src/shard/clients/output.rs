@@ -175,7 +175,7 @@ fn over_limit(limit: OutputLimit, pending: usize, over_since: &mut Option<Instan
     since.elapsed() > Duration::from_secs(limit.soft_seconds.into())
 }
 
-/// Handles a partial send. The unsent rest occupies `held` bytes.
+/// Handles a partial send of `bytes` bytes. The output that is still unsent occupies `held` bytes.
 pub(in crate::shard) fn on_sent_part(
     clients: &mut ClientTable,
     now_ms: u64,

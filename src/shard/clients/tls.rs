@@ -43,7 +43,8 @@ impl Shard {
         self.serve(io, socket, |shard, io, connection| {
             let (client, config, users) = (&mut connection.client, &shard.env.config, &shard.access.users);
             client.routing = client.routing.with(Routing::TLS, true);
-            // A password that was set during the handshake lifts protected mode, so it must apply to this client.
+            // If a password was set during the handshake, protected mode is off, so the client must be asked for that
+            // password. Start a fresh session.
             client.session = Session::new(users);
             if is_protected_from(config, users, &client.identity.ends) {
                 shard.metrics.stats.counters.connections_rejected += 1;

@@ -47,7 +47,7 @@ pub(crate) struct ScriptSlots {
 /// A command with its database.
 type Invocation<'a> = (CommandId, Args<'a>, usize);
 
-/// The checks on arrival.
+/// The cluster checks that run when a command arrives.
 impl Shard {
     /// The cluster mode variant of [`Shard::execute_command`].
     #[inline(never)]
@@ -116,7 +116,7 @@ impl ClusterPart {
         self.view.serves_reads(slot, routing) && !env.commands.get(id).flags.has(Flags::WRITE)
     }
 
-    // At execution
+    // The checks that run when a command executes
 
     /// Checks a data command on the shard that holds its keys.
     #[inline]
@@ -156,7 +156,7 @@ impl ClusterPart {
         Some(owner.map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
     }
 
-    /// Fails with a redirection if the slot that a block or a task has written to is lost.
+    /// Fails with a redirection if this node has lost `slot`, which a MULTI block or a task has written to.
     pub(crate) fn check_slot_kept(&self, env: &Env, slot: u16, routing: Routing) -> Outcome {
         self.loss_of(slot).map_or(Ok(()), |redirect| Err(self.redirection(env, redirect, routing)))
     }

@@ -117,7 +117,7 @@ impl Shard {
                     Err(error) => error,
                 }
             }
-            // As in Valkey, there is no reply. No capabilities are defined.
+            // As in Valkey, SYNCSLOTS CAPA gets no reply. No capabilities are defined.
             Some(Subcommand::Capa) => return,
             Some(word) => Error::with(format!(
                 "ERR CLUSTER SYNCSLOTS {} should only be used by slot migration clients",
@@ -164,7 +164,8 @@ impl Shard {
         keyspace.slots().contains(wanted.slot()).then(|| Box::new(Part::read(keyspace, wanted, number)))
     }
 
-    /// Runs imported commands, or returns them for a retry while writes must wait.
+    /// Runs a batch of imported commands. While writes must wait, returns the batch as `Err` so that the caller can
+    /// retry.
     fn try_import(&mut self, io: &mut ShardIo, (batch, full_since): Delayed) -> Result<Result<(), String>, Delayed> {
         if self.env.role != Role::Primary {
             return Ok(Err("A failover occurred during slot import".to_owned()));
@@ -218,8 +219,8 @@ fn report(core: &Rc<Core<Shard>>, report: Report) {
     });
 }
 
-/// Runs `work` with all keys of this shard locked, retrying while it returns its input. Returns `None` if the executor
-/// is shutting down.
+/// Runs `work` with all keys of this shard locked. Retries for as long as `work` hands its input back as `Err`. Returns
+/// `None` if the executor is shutting down.
 async fn locked<I: 'static, R: 'static>(
     core: &Rc<Core<Shard>>,
     mode: Mode,

@@ -48,8 +48,8 @@ pub(crate) struct BusMessages {
 }
 
 impl BusDeliveries {
-    /// Accepts messages for delivery. Returns `None` once the backlog exceeds the limit, and until it has fallen to
-    /// half.
+    /// Accepts messages for delivery. Once the undelivered bytes exceed the limit, drops messages and returns `None`
+    /// until those bytes have fallen to half the limit.
     pub(crate) fn admit(&mut self, messages: Vec<Publication>) -> Option<Arc<BusMessages>> {
         let limit = if self.dropped == 0 { UNDELIVERED_BUS_BYTES } else { UNDELIVERED_BUS_BYTES / 2 };
         if self.undelivered_bytes.load(Ordering::Relaxed) > limit {

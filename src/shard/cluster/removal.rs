@@ -36,7 +36,7 @@ use crate::shard::{Env, Hold, Shard, ShardIo};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
-/// The cost of looking up a slot's keys, measured in removed keys.
+/// The cost of looking up the keys of one slot, expressed as the number of key removals that take as long.
 const KEYS_PER_LOOKUP: usize = 8;
 
 /// How often a removal is announced again, for replicas that have reconnected since.
@@ -112,7 +112,8 @@ impl Removal {
     /// Removes and logs a bounded number of keys, first from the slots that clients may write to. The caller holds
     /// the lock.
     fn step(&mut self, env: &Env, gates: Gates, view: &View, data: &mut Data) {
-        // Keep only this shard's slots. That is safe because slots do not move between shards until the removal ends.
+        // Keep only the slots that this shard owns. This is safe because slots do not move between shards until the
+        // removal ends.
         let own = self.pending.intersection(data.keyspace().slots());
         self.pending = if data.key_count() > 0 { own } else { SlotSet::default() };
         let next = self.returned_slots(view).chain(self.pending.iter());

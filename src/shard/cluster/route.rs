@@ -27,9 +27,9 @@ pub(super) enum Redirect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Served {
     Always,
-    /// Only if all keys are still here.
+    /// The slot is migrating to the given node. The command is served only if all its keys are still here.
     Migrating(NodeIndex),
-    /// Only if the command has one key, or all its keys are already here.
+    /// The slot is being imported. The command is served only if it has one key, or all its keys are already here.
     Importing,
 }
 
@@ -82,7 +82,8 @@ impl Demand {
         if crosses { Err(Redirect::CrossSlot) } else { Ok(self) }
     }
 
-    /// Adds the write flag from `traits`, which for a script include its own declared flags.
+    /// Marks this demand as a write if `traits` has the write flag. For a script, `traits` includes the flags that the
+    /// script declares.
     pub(super) fn with(mut self, traits: CombinedFlags) -> Demand {
         if traits.flags().has(Flags::WRITE) && !self.writes() {
             self.traits = self.traits.and(CombinedFlags::of_flags(Flags::WRITE));

@@ -141,7 +141,7 @@ pub(crate) fn start(core: &Rc<Core<Shard>>) {
 async fn run_periodic_work(core: Rc<Core<Shard>>) {
     let mut last_housekeeping = Instant::now();
     loop {
-        // Allowing 10% early avoids every second wake-up at the default `hz`.
+        // Run housekeeping up to 10% early. At the default `hz` this halves the number of wake-ups.
         if last_housekeeping.elapsed() >= HOUSEKEEPING_INTERVAL * 9 / 10 {
             last_housekeeping = Instant::now();
             core.with(|shard, io| shard.housekeep(io));

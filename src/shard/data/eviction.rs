@@ -101,7 +101,7 @@ impl Data {
     }
 }
 
-/// The data, with what decides whether and which keys may be evicted.
+/// Borrows a shard's data together with the state that decides whether keys may be evicted, and which ones.
 pub(crate) struct Evictor<'a> {
     env: &'a Env,
     data: &'a mut Data,
@@ -155,9 +155,9 @@ impl Evictor<'_> {
         true
     }
 
-    /// Publishes a guess of one evictable key for a shard that has none, from just before a command that may create a
-    /// key until the end of the tick. Otherwise another shard could find memory filled by that key, see nothing to
-    /// evict, and refuse a write.
+    /// If this shard has no evictable keys, publishes a count of 1 just before a command that may create a key. The
+    /// guess lasts until the end of the tick. Without it, another shard could find memory filled by the new key, see
+    /// nothing to evict, and refuse a write.
     fn expect_evictable(&mut self) {
         let evictable = &self.env.shared.of(self.env.id).evictable;
         if evictable.load(Ordering::Relaxed) > 0 {
@@ -347,7 +347,7 @@ fn can_shrink(env: &Env) -> bool {
 }
 
 impl Shard {
-    /// Lends out the parts that eviction works on.
+    /// Returns an [`Evictor`] that borrows the parts of the shard needed for eviction.
     #[inline]
     pub(in crate::shard) fn evictor(&mut self) -> Evictor<'_> {
         Evictor {

@@ -52,12 +52,13 @@ pub(crate) struct Unsaved {
     written: Vec<u64>,
     /// The last local batch with a write that may affect any key.
     anything: u64,
-    /// The global batch number that follows the last write by another shard to this shard's keys.
+    /// The global batch number that was next when another shard last wrote to this shard's keys.
     elsewhere: u64,
     /// Count of local batches on disk. `closed` holds the global numbers of those that are closed but not on disk yet.
     saved: u64,
     closed: VecDeque<u64>,
-    /// Clients whose replies wait, each with the batch number below which everything must be on disk.
+    /// Clients whose replies wait for an fsync. Each is paired with a batch number: all earlier batches must be on disk
+    /// first.
     waiting: VecDeque<(u64, SocketId)>,
 }
 

@@ -16,7 +16,7 @@ const NOTE_INTERVAL_MS: u64 = 1000;
 #[derive(Default)]
 pub(crate) struct Importing {
     pub(super) slots: Option<SlotSet>,
-    /// When the slots are next logged. Only set on the first shard.
+    /// When the set of importing slots is next written to the log. Only set on the first shard.
     note_at_ms: Option<u64>,
 }
 
@@ -46,7 +46,7 @@ impl Data {
         self.note_importing(env, pauses);
     }
 
-    /// Logs the importing slots for replicas and the append-only file, if the note is due.
+    /// Logs the set of importing slots for replicas and the append-only file, if it is time to do so.
     pub(super) fn note_importing(&mut self, env: &Env, pauses: &Pauses) {
         if self.importing.note_at_ms.is_none_or(|at_ms| at_ms > env.now_ms)
             || pauses.is_paused_except_for(Hold::Migration)
@@ -66,8 +66,8 @@ impl Data {
         keyspace.len(db) - hidden.map(|slots| keyspace.count_in_slots(db, slots)).sum::<usize>()
     }
 
-    /// Picks a key for RANDOMKEY. If the first pick is hidden, takes a key from a random visible slot or those after
-    /// it.
+    /// Picks a key for RANDOMKEY. If the first pick is hidden by an import, picks a random visible slot and takes a key
+    /// from that slot or a later one.
     pub(crate) fn random_visible_key(&mut self, env: &Env, db: usize) -> Option<Vec<u8>> {
         let key = self.keyspace.random_key(db, env.now_ms)?.to_vec();
         if !self.importing.hides(&key) {

@@ -39,7 +39,7 @@ impl Shard {
         });
     }
 
-    /// Processes the changes of a command whose reply has the number `sequence` in its client's reply queue.
+    /// Runs the key-change hooks for a command whose reply has the number `sequence` in its client's reply queue.
     #[cold]
     pub(in crate::shard) fn process_request_changes(&mut self, io: &mut ShardIo, author: Author, sequence: u32) {
         let (changes, place) = (self.data.keyspace.changes.take(), Place::After(sequence));
@@ -48,7 +48,8 @@ impl Shard {
         });
     }
 
-    /// Processes the changes that come back with lent keys. The borrower has already sent their invalidations.
+    /// Runs the key-change hooks for keys that were lent to another shard and have been returned. The borrowing shard
+    /// has already sent the tracking invalidations.
     pub(in crate::shard) fn process_returned_changes(&mut self, io: &mut ShardIo, checkout: &CheckOut) {
         self.run_hooks(io, &checkout.changes, |shard, key, _| shard.tracking.restore_readers(checkout, key));
     }

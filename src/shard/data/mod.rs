@@ -42,16 +42,16 @@ use crate::types::{Encodings, hash, list, set, stream, zset};
 
 pub(super) struct Data {
     keyspace: Keyspace,
-    /// Entries borrowed from other shards while commands that name them run here.
+    /// Entries borrowed from other shards for the multi-key commands that are running on this shard.
     borrowed: Option<Box<Keyspace>>,
     log: Log,
-    /// Whether replicas or files need the log. `logs_for_export` says whether a slot migration does.
+    /// Whether replicas or files need the write log. `logs_for_export` is the corresponding flag for a slot migration.
     logs_for_stream: bool,
     logs_for_export: bool,
     importing: Importing,
     /// Number of changes to the data, for INFO's `rdb_changes_since_last_save`.
     changes: u64,
-    /// The commands that the running command propagates in place of itself.
+    /// The commands to propagate instead of the running command, if it rewrites itself.
     propagation: Propagation,
     /// The keys that the running command blocks on.
     blocking: Blocking,
@@ -155,8 +155,8 @@ impl Data {
         (outcome, changed)
     }
 
-    /// Fails a command that touched keys it had not locked. Its changes to them are already undone, and its other
-    /// changes are not propagated.
+    /// Fails a command that touched keys it had not locked. The changes to those keys are already undone. The command's
+    /// other changes are not propagated.
     #[cold]
     fn fail_on_unlocked_keys(&mut self, args: &Args<'_>) -> Error {
         error!("'{}' was stopped, as it touched keys that are not locked for it", args.get(0).escape_ascii());
@@ -190,7 +190,8 @@ impl Data {
         self.borrowed.get_or_insert_with(|| Box::new(self.keyspace.new_for_borrowed()))
     }
 
-    /// Returns the keyspace that holds a slot's keys here: the shard's own, or the borrowed one.
+    /// Returns the keyspace in which this shard finds a slot's keys: its own keyspace, or the one for entries borrowed
+    /// from other shards.
     pub(super) fn keyspace_with(&mut self, slot: u16) -> &mut Keyspace {
         if self.keyspace.slots().contains(slot) { &mut self.keyspace } else { self.borrowed() }
     }
@@ -243,8 +244,9 @@ impl Data {
         self.is_unlogged = is_unlogged;
     }
 
-    /// Restores the default handling of expired keys, for commands not from a primary. They are hidden but kept on a
-    /// replica, and during a pause, where a removal would be a write after the offset that a failover waits for.
+    /// Restores the default handling of expired keys, which applies to commands that do not come from a primary. On a
+    /// replica, expired keys are hidden but not removed. The same holds during a client pause, because a removal would
+    /// advance the replication offset that a failover waits for.
     pub(super) fn reset_expiry_mode(&mut self, env: &Env, pauses: &Pauses) {
         let stays = env.role.is_replica() || pauses.is_paused();
         self.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
@@ -270,7 +272,7 @@ impl Data {
     }
 }
 
-/// Access to the sub-parts.
+/// Accessors for the components of [`Data`].
 impl Data {
     #[inline]
     pub(super) fn keyspace(&self) -> &Keyspace {

@@ -114,7 +114,8 @@ impl Shard {
         }
     }
 
-    /// Removes up to `most` expired keys. Returns whether there may be more.
+    /// Removes up to `most` expired keys that clients wrote on this writable replica. Returns whether there may be
+    /// more.
     pub(super) fn expire_own(&mut self, io: &mut ShardIo, now_ms: u64, most: usize) -> bool {
         for _ in 0..most {
             let Some((at_ms, name)) = self.data.own_expiries.first_due(now_ms) else { return false };

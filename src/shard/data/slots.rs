@@ -23,13 +23,14 @@ impl Data {
         self.keyspace.slots().iter().filter(|slot| self.keyspace.has_keys_in(*slot)).collect()
     }
 
-    /// Returns the cost of moving all of this shard's slots, in transfers (usually one per segment of keys). Each key
-    /// that a writable replica expires itself counts as one more.
+    /// Returns the cost of moving all of this shard's slots to another shard, as a number of transfers. A segment of
+    /// keys usually takes one transfer. Each key whose expiry a writable replica tracks itself adds one more.
     pub(crate) fn transfers(&self) -> usize {
         self.keyspace.transfers() + self.own_expiries.len()
     }
 
-    /// Returns the transfers needed to move these slots. Counting may stop above `limit`.
+    /// Returns the cost of moving these slots to another shard, in the unit of [`Data::transfers`]. Counting may stop
+    /// above `limit`.
     pub(crate) fn transfers_of(&self, slots: &Range<u16>, limit: usize) -> usize {
         self.keyspace.transfers_of(slots, limit) + self.own_expiries.in_slots(slots).take(limit + 1).count()
     }

@@ -43,11 +43,12 @@ const TURN_BYTES: usize = 16 << 10;
 /// time.
 const REST_TURNS: u32 = 7;
 
-/// Time without a command after which the snapshot stops sleeping. Clients that share a CPU with the snapshot's reader
-/// or other nodes may not be scheduled for some milliseconds.
+/// If no command has run for this long, the snapshot task stops sleeping between turns. The value allows for clients
+/// that go unscheduled for a few milliseconds because they share a CPU with the snapshot's reader or with other nodes.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// The longest sleep. A turn may have been slow only because the thread was preempted.
+/// Upper limit on the snapshot task's sleep between turns. The sleep is proportional to the turn, which may have been
+/// slow only because the thread was preempted.
 const MAX_REST: Duration = Duration::from_millis(1);
 
 /// Queued bytes at which the snapshot stops sleeping, because writers are outrunning it.
@@ -63,7 +64,7 @@ struct Sending {
     /// Bytes sent but not yet acknowledged.
     unacknowledged: usize,
     started_ms: u64,
-    /// Number of keys at the cut.
+    /// Number of keys when the snapshot started.
     keys: u64,
     /// When the consumer last granted credit.
     granted_ms: u64,
@@ -74,7 +75,7 @@ struct Sending {
 }
 
 impl Sending {
-    /// Encodes a chunk for the consumer and charges it to the credit.
+    /// Encodes a chunk for the snapshot's consumer, and counts its bytes as unacknowledged.
     fn encode(&mut self, shard: usize, chunk: SnapshotChunk) -> Chunk {
         let SnapshotChunk { db, records, slots, open, bytes } = chunk;
         let data = match &mut self.encoder {
@@ -156,7 +157,7 @@ async fn send(core: Rc<Core<Shard>>, id: u64) {
 }
 
 impl Data {
-    /// Starts sending a snapshot of the data as of this moment (the cut). The caller holds all locks.
+    /// Starts sending a point-in-time snapshot of the current data. The caller holds all locks.
     pub(crate) fn begin_snapshot(&mut self, env: &Env, counters: &mut Counters, id: u64, format: SnapshotFormat) {
         let Some((core, tasks)) = env.executor() else {
             return; // the executor is stopping

@@ -36,8 +36,9 @@ impl Data {
         }
     }
 
-    /// Directs further log entries into `block`. Pending removals are logged first, outside the block: a block is
-    /// ordered by its end, possibly ticks later, and a late removal would make replicas lose a newer value of the key.
+    /// Directs further log entries into `block`. Pending removals of expired or evicted keys are logged first, outside
+    /// the block. A block takes its place in the log only when it ends, possibly ticks later, so a removal inside it
+    /// could delete a newer value of the key on replicas.
     pub(crate) fn begin_block(&mut self, block: LogBlock) {
         if self.log.is_on() {
             self.log_removals();
@@ -45,7 +46,8 @@ impl Data {
         self.log.begin_block(block);
     }
 
-    /// Returns whether every write is in a numbered batch, or is held until a cut is over.
+    /// Returns whether no write is left in an open log batch, other than writes that the log is deliberately holding
+    /// back.
     pub(crate) fn is_log_closed(&self) -> bool {
         let borrowed = self.borrowed.as_ref().map(|borrowed| &borrowed.removals);
         let has_removals =
@@ -141,8 +143,8 @@ impl Data {
 }
 
 impl Shard {
-    /// Posts the invalidations and closes the log batch. Must run before anything else that reveals a write leaves this
-    /// shard.
+    /// Sends the pending tracking invalidations and closes the log batch. Must be called before this shard sends any
+    /// other message or reply that reveals a write.
     #[inline]
     pub(crate) fn close_log(&mut self, io: &mut ShardIo) {
         self.invalidator().post(io);

@@ -39,7 +39,8 @@ pub(in crate::shard) fn release(
     if data.is_log_behind(env, gates) {
         return;
     }
-    // Keep ticking for held-back batches, unless they wait for eviction, which schedules its own ticks.
+    // Schedule another tick for the held-back batches. That is unnecessary if they wait for eviction, which schedules
+    // its own ticks.
     if batches.has_held_back() && (!gates.full || gates.paused) {
         if batches.may_answer_held_back(io) { io.tick_again() } else { io.poll_soon() }
     }
@@ -71,7 +72,8 @@ pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, cl
     } else if unread > OUTPUT_PER_TURN_BYTES {
         HeldBackOn::Everywhere
     } else {
-        // The queued output is waiting for that reply, so its shard must keep running.
+        // The client's queued output cannot be sent until the oldest missing reply arrives, so the shard that owes that
+        // reply must not hold back the client's commands.
         client.output.replies.first_awaited().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
     };
     let before = std::mem::replace(&mut client.output.held_back, held);

@@ -56,8 +56,8 @@ impl HeldBack {
         self.queues.iter().map(|queue| queue.batches.len()).sum()
     }
 
-    /// Queues an arriving batch, or returns it if it can run at once. `is_free` means that only ordering
-    /// could prevent it from running.
+    /// Queues an arriving batch, or returns the batch if it can run at once. `is_free` is true if the only possible
+    /// reason to wait is that earlier batches are queued.
     #[inline]
     pub(crate) fn arrive(&mut self, from: ExecutorId, batch: Box<Batch>, is_free: bool) -> Option<Box<Batch>> {
         let is_in_the_way = |queue: &Queue| queue.from == from && (queue.has_light() || batch.is_heavy());
@@ -96,7 +96,7 @@ impl HeldBack {
         queue.batches.push_front(rest);
     }
 
-    /// Counts a batch and returns the queue for it.
+    /// Returns the queue for batches from shard `from`, after counting `batch` as one of its entries.
     fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut Queue {
         let found = self.queues().position(|queue| queue.from == from);
         let at = found.unwrap_or_else(|| {
@@ -113,9 +113,9 @@ impl HeldBack {
     }
 }
 
-/// Clients of other shards that are not reading their replies, each with the commands that have arrived since.
-/// Thousands of commands can be in flight before the first reply reveals how large the replies are, and all of those
-/// would pile up.
+/// Clients of other shards that are not reading their replies, each with the commands held back for it. Thousands of
+/// commands can be in flight before the first reply reveals how large the replies are. Running them all would pile up
+/// their replies in memory.
 #[derive(Default)]
 pub(crate) struct Unread {
     clients: HashMap<(ExecutorId, SocketId), Box<Batch>>,

@@ -57,7 +57,7 @@ pub(crate) enum Message {
     Publications(Box<Publications>),
     /// A batch of publications, returned with its receiver counts.
     Published(Box<Publications>),
-    /// A key is ready for a blocked client of the receiver.
+    /// A key has become ready for a blocked client on the receiving shard.
     ReadyKey(Box<ReadyKey>),
     /// A ready key, returned to its owner.
     ReadyKeyBack(Box<ReadyKey>),
@@ -114,19 +114,21 @@ impl Message {
     }
 }
 
-/// A one-way notification between shards. Sockets and transactions are the sender's unless stated otherwise.
+/// A one-way notification between shards. Socket ids and transaction numbers refer to the sending shard unless stated
+/// otherwise.
 pub(crate) enum Notice {
     /// Cancels a transaction's lock request, if it is still waiting.
     CancelCheckOut {
         transaction: usize,
     },
-    /// This lock of the receiver is held by a script that has run for too long.
+    /// The given lock on the receiving shard is held by a script that has run for too long.
     LockIsBusy(Ticket, ScriptKind),
     /// A long script has ended, or has passed `busy-reply-threshold`.
     LongScriptsChanged,
-    /// The ACL denials of a script run by this client of the receiver, for ACL LOG. The client may have disconnected.
+    /// Reports, for ACL LOG, the denials of a script run by the given client of the receiving shard. The client may
+    /// have disconnected.
     ScriptDenials(SocketId, Vec<Denial>),
-    /// This transaction of the receiver waits for a lock held by a busy script, and cannot be refused.
+    /// The given transaction on the receiving shard is waiting for a lock held by a busy script, and cannot be refused.
     TransactionIsStuck(usize, ScriptKind),
     /// One client has stopped watching these keys.
     Unwatch(Vec<Watched>),
@@ -134,7 +136,8 @@ pub(crate) enum Notice {
     Blocked(Vec<WaitRequest>),
     /// A client has stopped blocking.
     Unblocked(Waiter),
-    /// A blocked command that is being served needs a key of the receiver, too: BLMOVE's destination.
+    /// Requests a second key from the receiving shard for a blocked command that is being served, such as the
+    /// destination of BLMOVE.
     SecondKeyWanted(Serving, Box<CheckOut>),
     /// The requested second key, or a refusal.
     SecondKey(Serving, Box<CheckOut>),
@@ -147,8 +150,8 @@ pub(crate) enum Notice {
         names: Arc<[Bytes]>,
         change: Change,
     },
-    /// Sent after the receiver's share of these cluster bus messages. They count as undelivered until every shard has
-    /// received this notice.
+    /// Follows the cluster bus messages that were forwarded to the receiving shard. The messages count as undelivered
+    /// until every shard has received this notice.
     BusMessagesDelivered(Arc<BusMessages>),
     /// The sender's number of MONITOR clients.
     Monitors(usize),
@@ -161,7 +164,7 @@ pub(crate) enum Notice {
     /// A client has turned on CLIENT TRACKING with BCAST. `UntracksPrefixes` reverses it.
     TracksPrefixes(SocketId, Settings),
     UntracksPrefixes(SocketId, Settings),
-    /// The redirection target of this client of the receiver has disconnected.
+    /// The given client on the receiving shard has lost its CLIENT TRACKING REDIRECT target, which has disconnected.
     RedirectLost(SocketId),
     /// The sender has done its part of a FLUSHALL or FLUSHDB.
     Flushed(FlushId),
@@ -182,14 +185,14 @@ pub(crate) struct Handover {
     pub ends: Endpoints,
     pub client_id: u64,
     pub name: String,
-    /// The user that it authenticated as.
+    /// The user that the connection authenticated as.
     pub user: Option<String>,
     pub connected_ms: u64,
-    /// The capabilities that it announced with REPLCONF.
+    /// The capabilities that the peer announced with REPLCONF.
     pub capabilities: ReplicaCapabilities,
-    /// Whether it is the source of a slot migration instead of a replica.
+    /// Whether the peer is the source of a slot migration rather than a replica.
     pub imports_slots: bool,
-    /// Its PSYNC, SYNC or CLUSTER SYNCSLOTS ESTABLISH.
+    /// The command that caused the handover: PSYNC, SYNC or CLUSTER SYNCSLOTS ESTABLISH.
     pub request: OwnedArgs,
     /// The input that followed the request.
     pub rest: Vec<u8>,
@@ -199,7 +202,7 @@ pub(crate) struct Handover {
 pub(crate) struct Arrival {
     pub fd: OwnedFd,
     pub ends: Endpoints,
-    /// The token of the listener that accepted it.
+    /// The token of the listener that accepted the connection.
     pub listener: u32,
 }
 

@@ -15,18 +15,18 @@ pub(in crate::shard) struct Call {
     pub handler: DataHandler,
     pub database: usize,
     pub proto: Proto,
-    /// Whether it counts as an access to its keys.
+    /// Whether the command counts as an access to its keys.
     pub touches: bool,
-    /// Whether the keys it reads are recorded for CLIENT TRACKING.
+    /// Whether the keys that the command reads are recorded for CLIENT TRACKING.
     pub tracks: bool,
-    /// Whether it comes from this node's primary.
+    /// Whether the command comes from this node's primary.
     pub applied: bool,
     pub routing: Routing,
-    /// The hash of its single key, if already computed.
+    /// The hash of the command's only key, if already computed.
     pub hash: Option<KeyHash>,
     /// Whether keys borrowed from other shards are available.
     pub visiting: bool,
-    /// Whether it may block on a key.
+    /// Whether the command may block on a key.
     pub blocks: bool,
 }
 

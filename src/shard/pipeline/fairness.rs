@@ -7,7 +7,8 @@
 //! Invariants
 //! - Heavy clients delay a light client's command by about one slice on each shard that it visits. A command, block or
 //!   script is never interrupted, nor is the last turn of a broken connection.
-//! - Waiting heavy work gets a slice at least every second tick, and a fifth to a half of a saturated executor.
+//! - Waiting heavy work gets a slice at least every second tick. On a saturated executor, it gets between 20% and 50%
+//!   of the time.
 //! - While many heavy clients wait, their replies are sent once per [`LONG_SLICE_NS`], however short the slices are.
 //! - A client is in the run queue exactly while it has [`PauseReason::SLICE`].
 
@@ -21,8 +22,8 @@ use crate::shard::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SE
 use crate::shard::mesh::batches::Batches;
 use crate::shard::{Shard, ShardIo};
 
-/// Number of waiting heavy clients and batches at which they get as much time as all other work. Fewer get
-/// proportionally less.
+/// Once this many heavy clients and batches are waiting, together they get as much time as all other work. A smaller
+/// number gets proportionally less time.
 const HEAVY_FOR_EQUAL_TIME: u64 = 4;
 
 #[derive(Default)]
@@ -32,14 +33,15 @@ pub(crate) struct Fairness {
     turn_ns: u64,
     /// Time left in this tick's slice.
     slice_ns: u64,
-    /// When the last slice ended, in clock ticks, if it left work waiting.
+    /// When the last time slice ended, in clock ticks. `None` if that slice left no work waiting.
     waiting_since: Option<u64>,
     /// When a light client was last served. `has_served_light` says whether that was in this tick.
     light_seen_ms: u64,
     has_served_light: bool,
     /// Whether the last tick skipped its slice.
     has_skipped: bool,
-    /// Alternates, so that neither kind of heavy work starves the other.
+    /// Whether batches from other shards run before local heavy clients. This alternates, so that neither starves the
+    /// other.
     batches_first: bool,
     /// Deadline, in clock ticks, for sending the replies of heavy clients. `gathers_replies` says whether they are held
     /// in this tick.
@@ -81,8 +83,9 @@ impl Fairness {
         self.run_queue.front() == Some(&socket)
     }
 
-    /// Returns whether this client's replies are held to be sent with those of other heavy clients. A peer with several
-    /// connections would otherwise be woken for each, which costs the sender a fifth of a slice.
+    /// Returns whether this client's replies are delayed so that they go out together with those of other heavy
+    /// clients. Otherwise a peer with several connections would be woken once per connection, which costs this executor
+    /// about a fifth of a time slice.
     #[inline]
     pub(crate) fn gathers_replies(&self, client: &Client) -> bool {
         self.gathers_replies && client.is_heavy()
@@ -121,7 +124,8 @@ impl Fairness {
         self.slice_ns > 0
     }
 
-    /// Makes a client wait for a slice. The client whose turn it is keeps its place.
+    /// Adds a client to the run queue to wait for a time slice. A client that is in the middle of its turn stays at the
+    /// head.
     pub(crate) fn enqueue(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::SLICE);
         if !self.is_next(client.socket) {

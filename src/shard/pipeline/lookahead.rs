@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: usize = 16;
 #[derive(Default)]
 struct Ahead {
     parser: Parser,
-    /// Its byte range in the input.
+    /// The command's byte range in the input.
     start: usize,
     end: usize,
     known: Known,
@@ -31,11 +31,11 @@ struct Ahead {
 /// Facts about a command that lookahead has already computed.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Known {
-    /// The command matching its name. The arity is not checked yet.
+    /// The command that matches the name in the request. The arity is not checked yet.
     pub command: Option<CommandId>,
-    /// The slot of its key, if it has exactly one.
+    /// The slot of the command's key, if the command has exactly one key.
     pub slot: Option<u16>,
-    /// The hash of that key, if this shard owns it.
+    /// The hash of the command's only key, if this shard owns the key.
     pub hash: Option<KeyHash>,
 }
 

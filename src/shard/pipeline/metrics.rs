@@ -38,17 +38,17 @@ pub(crate) struct Metrics {
     hot_keys: Option<Box<HotKeys>>,
     pub slots: SlotStats,
     pub latency: LatencyMonitor,
-    /// The shortest command duration that matters to a command log or the latency monitor.
+    /// The shortest command duration that a command log or the latency monitor records.
     logged_from_nanoseconds: u64,
     /// Equal to `logged_from_nanoseconds`, or 0 while hot keys or slots are tracked.
     observed_from_nanoseconds: u64,
     /// The command time left until the next command is passed to [`Metrics::observe`]. Never above
     /// `observed_from_nanoseconds`, so a command of at least that duration is always observed.
     budget_nanoseconds: i64,
-    /// The command time from when `budget_nanoseconds` runs out until the next load sample. `None` on a node with one
-    /// shard, which takes no samples.
+    /// How much more command time must pass, after `budget_nanoseconds` has run out, until the next load sample is
+    /// taken. `None` on a node with one shard, which takes no samples.
     sample_after_nanoseconds: Option<i64>,
-    /// Slots with their sampled microseconds.
+    /// Load samples: each is a slot and the microseconds of command time attributed to it.
     heat: Vec<(u16, u32)>,
     rate: TickRate,
     /// When the tick and the running command began, in clock ticks.
@@ -199,7 +199,8 @@ impl Metrics {
         self.rate.nanoseconds(ticks, clock::ticks())
     }
 
-    /// Charges a command of this duration to the budget. If true, it must be passed to [`Metrics::observe`].
+    /// Subtracts a command's duration from the sampling budget. Returns true if the command must be passed to
+    /// [`Metrics::observe`].
     #[inline]
     pub(crate) fn observes(&mut self, nanoseconds: u64) -> bool {
         self.budget_nanoseconds = self.budget_nanoseconds.wrapping_sub_unsigned(nanoseconds);
@@ -261,7 +262,7 @@ impl Metrics {
                 log.push(now_s, value, &RedactedArgs::of(Some(command), args), sender);
             }
         }
-        // Hot keys ignore the primary's stream, because only part of it passes through here.
+        // Hot-key tracking ignores commands from the primary, because only some of them pass through this function.
         if let Some(hot_keys) = &mut self.hot_keys
             && hot_keys.is_active()
             && !client.session.modes.from_primary
@@ -335,7 +336,7 @@ pub(in crate::shard) fn read_times() -> Times {
     Times { unix_ms: clock::unix_ms(), cpu: CpuTime::of_process() }
 }
 
-/// Returns the shortest duration that matters to a command log or the latency monitor.
+/// Returns the shortest command duration that a command log or the latency monitor records.
 fn logged_from_nanoseconds(config: &Config) -> u64 {
     if config.commandlog_request_larger_than >= 0 || config.commandlog_reply_larger_than >= 0 {
         return 0;

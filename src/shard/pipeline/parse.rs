@@ -70,7 +70,7 @@ impl Shard {
         }
     }
 
-    /// Runs a turn over the input that the connection has buffered.
+    /// Executes the connection's buffered commands until the input runs out or the client's turn ends.
     fn run_buffered(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Stop {
         let mut bytes = std::mem::take(&mut connection.input.bytes);
         let (consumed, stop) = self.run_turn(io, connection, &bytes);

@@ -71,7 +71,7 @@ impl Shard {
         if id != self.dispatch.exec_id {
             return self.reject(io, client, id, error);
         }
-        // Not wrapped in EXECABORT like other refusals: the client has to recognise it.
+        // Unlike other refusals, a redirection is not wrapped in EXECABORT, because the client has to recognise it.
         self.metrics.stats.record_rejected(id.index());
         forget_block(&mut self.batches, client);
         self.unwatch(io, client);

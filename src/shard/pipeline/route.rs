@@ -16,14 +16,14 @@ use crate::slots;
 
 /// Where a command's keys are, for routing.
 enum Location {
-    /// On this shard, or the command has no keys.
+    /// The keys are on this shard, or the command has no keys.
     Here,
     There(usize),
     /// On several shards.
     Many,
     /// On this shard, and the command may block on them.
     Blocks,
-    /// Determined by the data: SORT with BY or GET patterns.
+    /// The keys depend on the stored data, as for SORT with BY or GET patterns.
     Elsewhere,
 }
 

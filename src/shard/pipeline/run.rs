@@ -67,8 +67,9 @@ impl Shard {
         let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
-        // Keys never expire for commands from the primary, even for reads that cache state in a value. A client's write
-        // expires keys normally, even on a writable replica or when it was already past the check as a pause began.
+        // Keys never expire for commands from the primary. That includes reads that cache state in a value. A client's
+        // write expires keys normally. That holds on a writable replica too, and for a write that was admitted just
+        // before a pause began.
         let expiry_suspended = self.env.role.is_replica() || self.gates.paused;
         let overrides_expiry_mode = expiry_suspended && (applied || self.env.commands.get(id).flags.has(Flags::WRITE));
         if overrides_expiry_mode {

@@ -64,7 +64,8 @@ impl Shard {
         }
     }
 
-    /// Sends the readers of tracked keys along with a check-out, so that the borrower can invalidate them.
+    /// Attaches the tracking clients that have read the keys to a check-out, so that the borrowing shard can send them
+    /// invalidations.
     #[cold]
     pub(super) fn lend_readers(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         // The readers of a key that has just expired are notified here, and must not be notified again.

@@ -76,8 +76,8 @@ impl Monitors {
         }
     }
 
-    /// Writes a line to this shard's monitors. The running client is absent from the connection table and gets its own
-    /// line separately.
+    /// Writes a line to this shard's monitors. The client whose command is running is temporarily out of the connection
+    /// table, and gets its line separately.
     pub(crate) fn show(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, line: &Out) {
         for &socket in &self.here {
             clients.with_client(socket, |clients, client| write_monitor_line(env, clients, pubsub, client, line));

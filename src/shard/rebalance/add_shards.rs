@@ -36,7 +36,7 @@ const SHUTTING_DOWN_MESSAGE: &str = "the server is shutting down";
 pub(crate) enum Request {
     /// Start the shards that this configuration adds to `members`, if any. The error text is meant for the operator.
     Start { config: Arc<Config>, members: Members<Message>, reply: mpsc::Sender<Result<Option<PendingShards>, String>> },
-    /// Also wait for these executors when the process exits.
+    /// Adds these executors to those that the main thread waits for when the process exits.
     Joined(Executors),
     /// Wait for all executors to exit.
     End,
@@ -69,7 +69,8 @@ pub(crate) struct NodeState {
     role: Role,
     primary: Option<PrimaryAddress>,
     data: data::Settings,
-    /// Whether writes are paused for shutdown, the only hold that can begin while all keys are locked.
+    /// Whether writes are paused for shutdown. No other write pause can begin while all keys are locked, so no other
+    /// needs copying.
     is_shutting_down: bool,
     topology: Arc<Topology>,
     hot_keys: Option<HotKeys>,

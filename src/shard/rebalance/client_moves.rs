@@ -29,16 +29,17 @@ use crate::shard::pipeline::fairness::Fairness;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots::SlotMap;
 
-/// Upper estimate of the per-request overhead, mostly in the kernel. Loads are scaled down to the shard's measured
-/// time.
+/// Upper estimate of the CPU time per request outside command execution, spent mostly in the kernel. The resulting
+/// client loads are scaled down to match the shard's measured time.
 const REQUEST_OVERHEAD_US: f64 = 20.0;
 
 /// Per-shard state of connection moves.
 #[derive(Default)]
 pub(crate) struct Moves {
-    /// One for each client with [`PauseReason::MOVING`].
+    /// The moves in progress, one for each client with [`PauseReason::MOVING`].
     departures: Vec<Departure>,
-    /// The slot map of the last round. Affinities recorded before `slots_since_ms` are invalid.
+    /// The slot map seen by the last placement round. Records of which shard owns a client's keys are invalid if they
+    /// predate `slots_since_ms`.
     slots: Option<SlotMap>,
     slots_since_ms: u64,
 }
@@ -143,8 +144,7 @@ struct Departure {
     socket: SocketId,
     to: ExecutorId,
     began: Instant,
-    /// When the client's own commands had all finished, so that only the move was delaying it. Before that, it would
-    /// have waited even without the move.
+    /// When the client's last command finished. Only the time after that counts as a stall caused by the move.
     stalled_since: Option<Instant>,
 }
 
@@ -163,8 +163,8 @@ pub(crate) struct MovedClient {
     _in_transit: CountGuard,
 }
 
-/// Mutual exclusion between moves and queries over all clients. Each side increments its own count before it reads the
-/// other's.
+/// Mutual exclusion between connection moves and queries over all clients. Moves and queries each have a counter, and
+/// each increments its own counter before it reads the other.
 #[derive(Default)]
 pub(crate) struct Transit {
     clients: Arc<AtomicUsize>,
@@ -329,10 +329,10 @@ fn may_move(Connection { input, client }: &Connection) -> bool {
     !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
 }
 
-/// Returns whether a client's commands are still running, or its completions may be queued after those of other
-/// clients.
+/// Returns whether a moving client is waiting for this node rather than for its peer: its commands are still running,
+/// or its I/O completions may be queued after those of other clients.
 fn waits_for_node(io: &mut ShardIo, Connection { input, client }: &mut Connection) -> bool {
-    // Only the receive of a large value is not cancelled, and so depends on the peer.
+    // A pending receive is cancelled unless it is for a large value. Only that case has to wait for the peer.
     let is_cancelling = io.is_receiving(client.socket) && input.parser.large().is_none();
     is_cancelling
         || !client.output.replies.is_empty()

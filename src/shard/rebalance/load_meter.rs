@@ -13,8 +13,8 @@ use crate::session::table::ClientTable;
 use crate::shard::limits::CLIENTS_WEIGHED_PER_ROUND;
 use crate::shard::{Env, ShardIo};
 
-/// Assumed longest sleep of a busy executor, in seconds. Any other missing time is attributed to interrupts or the
-/// hypervisor.
+/// The longest time that a busy executor is assumed to sleep, in seconds. Any further time that is unaccounted for is
+/// attributed to interrupts or the hypervisor.
 const LONGEST_SLEEP: f64 = 1e-3;
 /// CPU share below which a shard's connections are not inspected.
 const IDLE_CPU_SHARE: f64 = 0.01;

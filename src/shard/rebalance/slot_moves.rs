@@ -13,8 +13,9 @@ use crate::transaction::checkout::for_each_claim;
 use crate::transaction::waiters::{MovedQueue, Waiter};
 use crate::transaction::watch::{MovedVersions, Watched};
 
-/// Maximum transfers (usually segments of about 80 keys) that leave one shard per step: a stall of a few milliseconds.
-/// A slot always moves whole, even if it needs more.
+/// Maximum number of transfers out of one shard per step of a slot move. A transfer is usually a segment of about 80
+/// keys, so a full step stalls clients for a few milliseconds. A slot always moves whole, even if it needs more
+/// transfers.
 pub(super) const TRANSFERS_PER_STEP: usize = 4 * 1024;
 
 /// The change that is made while the node is quiesced.
@@ -53,7 +54,8 @@ pub(crate) struct SlotMoves {
     /// Number of running command tasks. `routed_calls` counts those that depend on the current slot map.
     calls: usize,
     routed_calls: usize,
-    /// Clients that stopped blocking during the move. Like `unwatched`, reported to the keys' owners afterwards.
+    /// Clients that stopped blocking during the slot move. The shards that own their keys are notified after the move,
+    /// as for `unwatched`.
     unblocked: Vec<Waiter>,
     unwatched: Vec<Watched>,
 }
@@ -118,8 +120,8 @@ impl Shard {
         io.tick_again();
     }
 
-    /// Enters `phase`, in which keys match the slot map, and notifies owners of the clients that stopped blocking or
-    /// watching.
+    /// Enters `phase`, in which every key is on the shard that the slot map names. Then notifies the keys' owners about
+    /// the clients that stopped blocking or watching meanwhile.
     pub(super) fn send_postponed_notices(&mut self, io: &mut ShardIo, phase: Phase) {
         self.enter_phase(phase);
         let unwatched = std::mem::take(&mut self.slot_moves.unwatched);
@@ -142,7 +144,7 @@ impl Shard {
             Step::Move(next) => {
                 (self.batches.kept().all(|batch| keys_stay(&self.env, batch, next)), self.slot_moves.routed_calls)
             }
-            // Any call may be halfway through a broadcast to all shards.
+            // Any command task may be halfway through a broadcast to all shards, so count all of them.
             Step::AddShards => (true, self.slot_moves.calls),
         };
         // Report a pause or a client that is not reading as a lasting obstacle. Either can continue indefinitely, so
@@ -185,8 +187,8 @@ impl Shard {
     }
 }
 
-/// Returns by how many slots the boundaries can move towards `target` while this shard stays within
-/// [`TRANSFERS_PER_STEP`]; at least 1.
+/// Returns the number of slots by which the shard boundaries may move towards `target` in one step, without this shard
+/// exceeding [`TRANSFERS_PER_STEP`]. The result is at least 1.
 pub(super) fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: &SlotMap) -> u16 {
     let of_handover = |SlotHandover { slots, .. }: &SlotHandover| {
         data.transfers_of(slots, TRANSFERS_PER_STEP) + tracked_keys.min(slots.len())
@@ -194,8 +196,8 @@ pub(super) fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: 
     let of_step = |slots: u16| -> usize {
         env.slots.handovers(env.id, &env.slots.towards(target, slots)).iter().map(of_handover).sum()
     };
-    // Counting transfers costs a fifth as much as making them, so start from a good guess: the step that fits if keys
-    // are spread evenly.
+    // Counting the transfers costs about 20% of performing them, so start from a good guess: the largest step that
+    // would fit if the keys were spread evenly.
     let even = TRANSFERS_PER_STEP * 3 / 4 * data.keyspace().slots().len() / data.transfers().max(1);
     let mut slots = even.clamp(1, SLOTS.into()) as u16;
     let mut transfers = of_step(slots);

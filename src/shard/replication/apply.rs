@@ -14,9 +14,9 @@ use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
 pub(crate) struct Applier {
-    /// Its reserved socket id, allocated on first use.
+    /// The socket id reserved for the virtual client, allocated on first use.
     socket: Option<SocketId>,
-    /// Whether it has commands that it has not finished.
+    /// Whether the virtual client has unfinished commands.
     pub(super) is_busy: bool,
 }
 
@@ -39,7 +39,7 @@ impl Applier {
             send_to_control(io, ControlRequest::ApplyFailed { command, error });
         }
         client.output.ready.clear();
-        // If the client is not idle yet, this check runs again later: its last wait ends by resuming it.
+        // If the client is not idle yet, it is resumed when its last wait ends, and this check then runs again.
         let idle = !client.paused_by.any()
             && client.output.replies.is_empty()
             && input.bytes.is_empty()
@@ -90,7 +90,8 @@ fn errors(replies: &Out) -> impl Iterator<Item = &[u8]> {
             let is_attached = || replies.attached.binary_search_by_key(&at, |(offset, _)| *offset).is_ok();
             match line.first() {
                 Some(b'-') => return Some(&line[1..]),
-                // A large value is attached, so only its line ending is in the buffer.
+                // A large value is attached to the output by reference, so the buffer holds only the CRLF that follows
+                // it.
                 Some(b'$') if is_attached() => rest = rest.get(2..)?,
                 Some(b'$') => {
                     let length = std::str::from_utf8(&line[1..]).ok()?.parse::<i64>().ok()?;

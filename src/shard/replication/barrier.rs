@@ -23,7 +23,7 @@ use crate::transaction::locks::Mode;
 /// The socket id for work that no client requested.
 pub(crate) const NO_CLIENT: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
-/// What the control executor has every shard do at the barrier.
+/// The work that every shard performs at a barrier, as ordered by the control executor.
 pub(crate) enum BarrierWork {
     /// Start a snapshot. With `logs`, also turn the log on, unless this is a replica.
     BeginSnapshot {
@@ -67,7 +67,8 @@ pub(super) fn pass(env: &Env, work: BarrierWork) {
         return; // the executor is stopping
     };
     tasks.spawn(async move {
-        // An endless script must not prevent shutdown. None of its writes is in the log.
+        // An endless script must not prevent shutdown. Ignoring the script is safe, because none of its writes is in
+        // the log.
         let locked = match work {
             BarrierWork::HoldWrites { why: Hold::Shutdown, .. } => lock_all_unless_busy(&core).await,
             _ => lock_all(&core).await.map(Ok),

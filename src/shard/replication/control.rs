@@ -32,7 +32,7 @@ pub(crate) enum WaitFor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Durability {
     Memory,
-    /// On disk. With `local`, also on this node's disk.
+    /// The writes must be on the replicas' disks. With `local`, they must also be on this node's disk.
     Disk {
         local: bool,
     },
@@ -42,7 +42,7 @@ pub(crate) enum Durability {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Acknowledged {
     pub replicas: usize,
-    /// Whether this node's append-only file has them on disk.
+    /// Whether the writes have been fsynced to this node's append-only file.
     pub local: bool,
     /// Whether the append-only file was turned off during the wait.
     pub file_is_gone: bool,
@@ -51,7 +51,7 @@ pub(crate) struct Acknowledged {
 /// What to save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SaveOrder {
-    /// A snapshot. With `schedules`, it may start later.
+    /// Save a snapshot. If `schedules` is set, the save may be scheduled to start later.
     Save { schedules: bool },
     /// A rewrite of the append-only file.
     Rewrite,
@@ -78,14 +78,14 @@ pub(crate) struct ClusterCommand {
     pub viewer: Viewer,
     pub has_keys: bool,
     pub from_primary: bool,
-    /// Whether its client holds locks that a role change would wait for. If so, the reply cannot wait for the role
-    /// change.
+    /// Whether the command's client holds locks that a role change would wait for. If so, delaying the reply until the
+    /// role has changed would deadlock.
     pub holds_locks: bool,
 }
 
 /// Cluster requests and reports.
 pub(crate) enum ClusterControl {
-    /// Answered when its effect is on disk and all shards have applied it.
+    /// Executes a cluster command. Answered when the command's effect is on disk and all shards have applied it.
     Command { command: Box<ClusterCommand>, answer: Answer<Result<Out, Error>> },
     /// Answered when all shards have applied the effect of the sender's earlier commands.
     AwaitTopology(Answer<()>),
@@ -125,8 +125,8 @@ pub(crate) enum ControlRequest {
     /// SAVE or, with `reloads`, DEBUG RELOAD. Answered on completion.
     SaveNow { reloads: bool, answer: Answer<Result<(), Error>> },
 
-    /// FLUSHALL has run, leaving the node's change count at `changes`. Answered when `dump.rdb` cannot bring the keys
-    /// back.
+    /// Reports that FLUSHALL has run, and that the node's change counter is now `changes`. Answered once a restart
+    /// could not restore the flushed keys from `dump.rdb`.
     FlushedAll { changes: u64, answer: Answer<Result<(), Error>> },
     /// Answered when the append-only file has the batches below `number` on disk.
     SyncLog { number: u64, answer: Answer<Result<(), Error>> },
@@ -143,8 +143,9 @@ pub(crate) enum ControlRequest {
 
     /// FAILOVER, or FAILOVER ABORT if `request` is `None`. Answered with the error reply if it is refused.
     FailOver { request: Option<FailoverRequest>, answer: Answer<Result<(), &'static str>> },
-    /// Starts following `target`, or becoming a primary. Answers whether there is a backlog, once the old link has
-    /// ended and its stream is applied. Answers `None` if nothing changes.
+    /// Begins a role change: to a replica of `target`, or to a primary if `target` is `None`. The answer comes once the
+    /// old link has ended and its stream has been applied. It says whether there is a backlog, or is `None` if the role
+    /// does not change.
     BeginRoleChange { target: Option<PrimaryAddress>, answer: Answer<Option<bool>> },
     /// All shards have taken the new role. `number` is the first batch after the change.
     TakeRole { target: Option<PrimaryAddress>, number: u64, answer: Answer<()> },
@@ -162,7 +163,7 @@ pub(crate) enum ControlRequest {
     /// The node has new shards, which own no slots in this map. `cpus` is the control executor's new affinity, if
     /// executors are pinned.
     AddShards { links: Links<Message>, slots: SlotMap, cpus: Option<Vec<usize>>, answer: Answer<()> },
-    /// Resumes the stream. Answered when the shards have everything received so far.
+    /// Resumes the primary's stream. Answered when everything received so far has been passed to the shards.
     ResumeStream(Answer<()>),
 
     /// A shard's clients want to read, and part of the primary's stream may still be in flight.
@@ -175,8 +176,8 @@ pub(crate) enum ControlRequest {
     SnapshotFailed { id: u64, error: String },
     /// The answer to `Order::LookForSentinels`.
     SentinelsFound(bool),
-    /// The number of keys on a shard that the primary's snapshot will replace, and an estimate of how many have
-    /// expired.
+    /// The number of keys on one shard that the primary's snapshot will replace, and an estimate of how many of them
+    /// have expired.
     KeysCounted { id: u64, keys: usize, expired: usize },
     /// The result of loading a part of the primary's snapshot.
     ParcelLoaded { id: u64, bytes: usize, result: Result<(), String> },

@@ -17,24 +17,25 @@ use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
 pub(crate) struct LateReads {
-    /// The executor's park count at the last check.
+    /// How many times the executor had gone to sleep when the primary's stream was last checked.
     sleeps: u64,
     /// Number of reads in this tick.
     reads_this_tick: usize,
-    /// Whether the next read must check the stream, or wait with the reads that did.
+    /// Whether the next read must check for pending input from the primary, or join the reads that are already waiting
+    /// for that input.
     due: bool,
-    /// Clients waiting for the outstanding answer.
+    /// Clients whose reads wait for the control executor to answer the outstanding request.
     waiting: Vec<SocketId>,
-    /// Whether the request was sent in this tick, and so covers all reads of this tick.
+    /// Whether the request to the control executor was sent in this tick, and so covers all reads of this tick.
     asked_now: bool,
     /// Clients whose reads arrived after the request, possibly after newer writes. They wait for the next answer.
     later: Vec<SocketId>,
 }
 
 impl LateReads {
-    /// Turns the stream check off at the start of a tick, while the clients that have already waited resume. A busy
-    /// stream always has more input, so they would wait forever if they checked again. Returns whether new reads in
-    /// this tick must check.
+    /// Turns off the check for pending input from the primary at the start of a tick, while clients that have already
+    /// waited are resumed. A busy stream always has more input, so those clients would wait forever if they checked
+    /// again. Returns whether new reads in this tick need the check.
     pub(crate) fn suspend_check(&mut self, env: &Env, io: &ShardIo) -> bool {
         let is_replica = env.role.is_replica();
         (self.due, self.asked_now) = (false, false);
@@ -72,7 +73,8 @@ impl LateReads {
         send_to_control(io, ControlRequest::LateReads { shard: env.id });
     }
 
-    /// Returns the clients that the control executor's answer releases, and asks again for those that came later.
+    /// Returns the clients whose reads may run now that the control executor has answered. Sends a new request for the
+    /// clients whose reads arrived after the previous request.
     fn take_released(&mut self, env: &Env, io: &mut ShardIo) -> Vec<SocketId> {
         let released = std::mem::replace(&mut self.waiting, std::mem::take(&mut self.later));
         if !self.waiting.is_empty() {

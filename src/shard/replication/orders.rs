@@ -46,7 +46,8 @@ pub(crate) enum Order {
     Migration(MigrationOrder),
     /// The cluster topology has changed.
     Topology(Arc<Topology>),
-    /// Remove the keys of these slots. Sent to every shard after the topology that no longer has them.
+    /// Remove the keys of these slots. Sent to every shard after the topology update that takes the slots away from
+    /// this node.
     DropSlots(SlotSet),
     /// To the first shard: messages published on other nodes.
     BusMessages(Arc<BusMessages>),
@@ -73,7 +74,7 @@ pub(crate) enum Order {
     Load { id: u64, parcel: Parcel },
 }
 
-/// Statistics of the data at a snapshot's cut, summed over all shards.
+/// Statistics of the data at the moment a snapshot starts, summed over all shards.
 pub(crate) struct CutStats {
     /// For each database, the number of keys and of keys with an expiry.
     pub databases: Vec<(AtomicU64, AtomicU64)>,

@@ -8,7 +8,7 @@ use crate::resp::{Out, Proto, Writer};
 use crate::shard::Env;
 use crate::shard::role::Role;
 
-/// Parts of errors that report a missing feature or a limit of this node.
+/// Substrings of error messages that report a missing feature or a limit of this node.
 const UNSUPPORTED: [&str; 19] = [
     "ERR syntax error",
     "ERR unknown ",
@@ -31,7 +31,7 @@ const UNSUPPORTED: [&str; 19] = [
     "command is not allowed from script",
 ];
 
-/// Parts of Lua's errors for a missing library or function, and for exhausted memory.
+/// Substrings of Lua's error messages for a missing library or function, and for exhausted memory.
 const UNSUPPORTED_IN_LUA: [&str; 3] = ["nonexistent global variable", "attempt to call", "not enough memory"];
 
 fn contains_any(error: &[u8], parts: &[&str]) -> bool {

@@ -55,7 +55,8 @@ impl Shard {
         self.set_role(Role::Replica { link_up: false });
     }
 
-    /// Makes this shard a primary. `logs` means that a backlog, and possibly replicas, continue from here.
+    /// Makes this shard a primary. `logs` is true if writes must be logged from now on, for a replication backlog and
+    /// any replicas.
     pub(crate) fn become_primary(&mut self, io: &mut ShardIo, logs: bool) {
         self.forget_applier(io);
         self.data.own_expiries_mut().clear();
@@ -82,7 +83,8 @@ impl Shard {
     pub(crate) fn set_loading(&mut self, loading: Loading) {
         self.env.loading = loading;
         self.set_gates();
-        // While loading, give way to other processes on this CPU, which may include the primary.
+        // While loading, use the kernel's default scheduling slice, so as to give way to other processes on this CPU,
+        // which may include the primary.
         let work = if loading == Loading::Blocking { Work::Background } else { Work::Serving };
         if let Err(error) = time_slice::set(work) {
             tracing::debug!("sched_setattr: {error}");

@@ -39,14 +39,15 @@ pub(crate) async fn change_role(core: &Rc<Core<Shard>>, target: Option<PrimaryAd
     let done = ask_control(core, |answer| ControlRequest::TakeRole { target, number, answer });
     done.await;
     core.with(|shard, io| shard.end_transaction(io, lock));
-    // Done after unlocking, so that keys do not stay locked while this waits for another configuration change.
+    // Update the configuration after unlocking, so that keys do not stay locked while this waits for another
+    // configuration change.
     reconfigure::set_primary(core, primary).await;
     ask_control(core, ControlRequest::EndRoleChange).await;
     true
 }
 
-/// Starts a role change for the control executor. With `reports`, notifies it when the change is done or was not
-/// needed.
+/// Starts a role change that the control executor has requested. If `reports` is set, notifies the control executor
+/// when the change is done or turns out to be unnecessary.
 pub(super) fn start(env: &Env, target: Option<PrimaryAddress>, reports: bool) {
     let Some((core, tasks)) = env.executor() else {
         return; // the executor is stopping

@@ -1,5 +1,6 @@
 //! The node-wide parts of SCRIPT and FUNCTION: KILL (NOTBUSY) and STATS query all shards, and library changes are
-//! written to the log. The other subcommands are in `script/commands.rs`.
+//! written to the log. `pending.rs` decides whether a script can be killed. The other subcommands are in
+//! `script/commands.rs`.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -41,8 +42,8 @@ impl Shard {
     }
 }
 
-/// Changes the function libraries under the whole-node lock, so that the change is entirely before or after any
-/// snapshot cut or other change.
+/// Changes the function libraries under the whole-node lock, so that the change cannot overlap with the start of a
+/// snapshot or with another library change.
 async fn change_libraries(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     call.make_room(id)?;
     let lock = call.lock_all(Mode::Exclusive).await?;
@@ -77,7 +78,7 @@ pub(crate) async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Out
     Ok(())
 }
 
-/// Kills all long-running scripts of one kind that have not written. Replies OK if there was one.
+/// Kills all long-running scripts of one kind that have not written yet. Replies OK if any script was killed.
 async fn kill(call: Rc<TaskCall>, kind: ScriptKind) -> Result<Out, Error> {
     let outcomes = call.on_all(move |shard, io| {
         let outcomes: Vec<Outcome> =

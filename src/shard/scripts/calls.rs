@@ -45,7 +45,8 @@ impl Shard {
         invocation: &Invocation,
         attempt: &mut Attempt,
     ) -> Result<(), Need> {
-        // These changes are not the script's, and must not be dropped if it rolls back.
+        // Key changes recorded before the script starts must be processed now, so that a rollback of the script does
+        // not drop them.
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
@@ -90,8 +91,8 @@ impl Shard {
         Err(Need::Turn)
     }
 
-    /// Runs one command and returns the nanoseconds since the previous one. If it returns a `Need`, the command has had
-    /// no effect.
+    /// Runs one command for a script and returns the nanoseconds since the script's previous command. If the result is
+    /// a `Need`, the command has had no effect.
     fn call_for_script(
         &mut self,
         io: &mut ShardIo,
@@ -117,8 +118,9 @@ impl Shard {
             Handler::Server(server) => !answers_at_once(server) && !self.env.commands.is_help(id),
             Handler::Container => false,
         };
-        // Claim the whole node for a task, and also for a first write during a pause that began while the script was
-        // suspended. The script then waits for the pause to end and restarts.
+        // Claim the whole node if the command runs as a task. Also claim it for the script's first write if a client
+        // pause began while the script was suspended. In that case the script waits for the pause to end and then
+        // restarts.
         if is_task || self.gates.paused && writes && !footprint.wrote {
             self.key_claims().claim_whole_node(footprint)?;
         }
@@ -292,7 +294,7 @@ fn count_call(metrics: &mut Metrics, id: CommandId) -> u64 {
 fn new_client(now_ms: u64) -> Box<Client> {
     let mut client =
         Client::new(0, NO_CLIENT, Endpoints { peer: None, local: None }, None, Session::internal(), now_ms);
-    // It has no socket to flush.
+    // The pseudo-client has no socket. Mark it as already queued so that it is never flushed.
     (client.output.queued, client.session.modes.in_block) = (true, true);
     Box::new(client)
 }

@@ -34,13 +34,13 @@ pub(super) struct Invocation {
     /// The client's shard.
     pub client_shard: ExecutorId,
     pub origin: Origin,
-    /// The ACL user that its commands run as, if that user is restricted.
+    /// The ACL user that the script's commands run as, if that user is restricted.
     pub user: Option<Rc<User>>,
     pub id: CommandId,
     pub program: Program,
     pub keys: usize,
     pub traits: CombinedFlags,
-    /// Whether it is part of a MULTI block, which holds the whole-node lock.
+    /// Whether the script is part of a MULTI block, which holds the whole-node lock.
     pub in_block: bool,
 }
 
@@ -105,7 +105,7 @@ impl Scripts {
     }
 }
 
-/// Returns whether a batch holds a script, which always travels alone.
+/// Returns whether a batch holds a script. A script is always the only command in its batch.
 #[inline]
 pub(crate) fn is_script(env: &Env, batch: &Batch) -> bool {
     matches!(&batch.requests[..], [only] if source_of(env.commands.get(only.command)).is_some())
@@ -132,8 +132,8 @@ fn source_of(command: &Command) -> Option<Source> {
     }
 }
 
-/// Returns a script's traits. A script with flags declares its behaviour. One without flags may write, and is refused
-/// only when it does.
+/// Returns a script's command traits. A script with shebang flags declares whether it writes. A script without flags
+/// may write, and is refused only when it actually tries to.
 fn traits_of(command: &Command, program: &Program) -> CombinedFlags {
     let base = command.flags.without(Flags::STALE);
     let Some(script) = program.flags() else { return CombinedFlags::of_flags(base) };

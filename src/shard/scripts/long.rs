@@ -21,9 +21,9 @@ use crate::shard::{Env, Notice, Shard, ShardIo};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Unnoticed,
-    /// It holds locks and has run for [`SCRIPT_LONG_AFTER`](crate::shard::limits::SCRIPT_LONG_AFTER).
+    /// The script holds locks and has run for [`SCRIPT_LONG_AFTER`](crate::shard::limits::SCRIPT_LONG_AFTER).
     Blocking,
-    /// It has passed `busy-reply-threshold`.
+    /// The script has run longer than `busy-reply-threshold`.
     Busy,
 }
 
@@ -33,8 +33,8 @@ pub(crate) struct LongScripts {
     blocking: AtomicUsize,
     busy_evals: AtomicUsize,
     busy_functions: AtomicUsize,
-    /// A Sentinel was subscribed at some time since the node became busy. It reconnects after a failover, so the
-    /// subscriptions of one moment are not enough.
+    /// Whether a Sentinel has been subscribed at any time since the node became busy. A Sentinel reconnects after a
+    /// failover, so checking only the current subscriptions could miss it.
     is_watched: AtomicBool,
 }
 

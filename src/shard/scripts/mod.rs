@@ -132,7 +132,7 @@ impl Scripts {
 struct Attempt {
     run: Run,
     footprint: Box<Footprint>,
-    /// Whether its latest `redis.call` has yet to run.
+    /// Whether the script's latest `redis.call` has yet to run.
     is_calling: bool,
     /// The denials to report in ACL LOG.
     denials: Vec<Denial>,
@@ -159,11 +159,11 @@ enum Scope {
 
 /// How far a script has got.
 enum Progress {
-    /// It starts, or restarts, once it holds these locks.
+    /// The script starts, or restarts, once it holds these locks.
     Waits(Scope),
     Suspended(Attempt, Need),
-    /// As with PUBLISH, the reply waits until all shards have its messages, because the client's next message may be
-    /// published from another shard.
+    /// The script has ended, but its reply waits until all shards have received the messages that it published. As with
+    /// PUBLISH, this keeps the order, because the client's next message may be published from another shard.
     Delivering(Ending),
     Ended(Ending),
 }
@@ -305,8 +305,8 @@ impl Shard {
         self.attempt(io, invocation, args, Scope::DeclaredKeys, None)
     }
 
-    /// Begins an attempt. `transaction` holds the locks of `scope`. Without it, either a MULTI block holds them or none
-    /// are held.
+    /// Begins an attempt to run a script. `transaction` holds the locks of `scope`. If `transaction` is `None`, either
+    /// a MULTI block holds those locks or no locks are held.
     fn attempt(
         &mut self,
         io: &mut ShardIo,
@@ -342,7 +342,7 @@ impl Shard {
         }
     }
 
-    /// Runs an attempt until it ends or needs something.
+    /// Runs a script until it ends or has to wait for keys, locks, a task or another time slice.
     fn advance(&mut self, io: &mut ShardIo, invocation: &Invocation, mut attempt: Attempt) -> Progress {
         match self.run_slice(io, invocation, &mut attempt) {
             Ok(()) => {

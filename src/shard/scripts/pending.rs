@@ -22,9 +22,9 @@ const FROM_PRIMARY: Error = Error::text(
 /// The state of a script that SCRIPT KILL and FUNCTION STATS see.
 pub(super) struct Status {
     pub kind: ScriptKind,
-    /// For FUNCTION STATS; empty for an EVAL.
+    /// The script's arguments, for FUNCTION STATS. Empty for an EVAL.
     pub args: OwnedArgs,
-    /// When its attempt was first suspended; `None` while it waits to begin.
+    /// When the script's current attempt was first suspended. `None` while the script waits to begin.
     pub running_since: Option<Instant>,
     pub is_from_primary: bool,
     pub may_write: bool,
@@ -69,8 +69,8 @@ impl Pending {
         self.0.iter().map(|(_, status)| status)
     }
 
-    /// Returns this shard's long-running scripts with their running times. Briefly suspended scripts are excluded,
-    /// since any script may be one.
+    /// Returns this shard's long-running scripts with their running times. Scripts that have run only briefly are
+    /// excluded, because even a short script can be suspended.
     pub(super) fn long_running(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
         self.0.iter_mut().filter_map(|(_, status)| {
             let running = status.running_since?.elapsed();

@@ -38,7 +38,8 @@ impl<'a> Rules<'a> {
         Rules { env, gates, invocation }
     }
 
-    /// Checks that the node's state allows the script to start now. The error says how to count the refusal.
+    /// Checks that the node's state allows the script to start now. The error includes how the refusal is counted in
+    /// the command statistics.
     pub(super) fn check_start(
         &self,
         cluster: &ClusterPart,

@@ -1,5 +1,5 @@
 //! Suspended scripts: those that wait for locks, for keys of other shards, or for their next time slice. Once a script
-//! runs longer than `busy-reply-threshold`, commands that wait for its locks are refused.
+//! runs longer than `busy-reply-threshold`, commands that wait for its locks are refused. SCRIPT KILL is in `admin.rs`.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -29,15 +29,15 @@ use crate::transaction::locks::Mode;
 /// A script that is waiting or suspended.
 pub(crate) struct Job {
     invocation: Invocation,
-    /// Its request. The same batch carries the reply back.
+    /// The batch that holds the script's request. The same batch carries the reply back.
     batch: Box<Batch>,
     /// Start time, in clock ticks.
     started: u64,
-    /// Its index in `Scripts::pending`.
+    /// The script's index in `Scripts::pending`.
     status: usize,
-    /// Number of its locks that are marked busy.
+    /// Number of the script's locks that are marked busy.
     busy_locks: usize,
-    /// The purpose of the transaction that it is waiting for, if any.
+    /// The purpose of the transaction that the script is waiting for, if any.
     awaits: Option<Awaited>,
     has_retried: bool,
 }
@@ -48,18 +48,20 @@ enum Awaited {
 }
 
 impl Job {
-    /// Returns the traits by which a pause may postpone its transaction. A script that has started is not postponed.
+    /// Returns the command traits that decide whether a client pause postpones the script's transaction. A script that
+    /// has started is not postponed.
     pub(crate) fn traits(&self) -> CombinedFlags {
         if self.is_fetching() { CombinedFlags::default() } else { self.invocation.traits }
     }
 
-    /// Returns whether it is fetching keys. It then holds locks, so its transaction must not wait for any.
+    /// Returns whether the script is fetching keys from other shards. It already holds locks then, so the fetch must
+    /// not wait for further locks.
     pub(crate) fn is_fetching(&self) -> bool {
         matches!(self.awaits, Some(Awaited::Keys(..)))
     }
 
-    /// Returns whether it may retry without the whole-node lock, which each script may do once after queueing for that
-    /// lock.
+    /// Returns whether the script may be retried without the whole-node lock. Each script may do so once, after it has
+    /// queued for that lock.
     pub(crate) fn may_retry(&self) -> bool {
         !self.has_retried
     }
@@ -68,7 +70,8 @@ impl Job {
         self.invocation.origin.from_primary
     }
 
-    /// Notes that it waits for the locks of `scope`, and returns the plan for their transaction.
+    /// Records that the script waits for the locks of `scope`, and returns the plan for the transaction that acquires
+    /// them.
     fn await_locks(&mut self, env: &Env, hasher: &Hasher, scope: Scope) -> Plan {
         let Invocation { client_shard, origin, keys, .. } = self.invocation;
         let mut plan = Plan::new(&env.slots, origin.socket).with_client_shard(client_shard);
@@ -183,7 +186,7 @@ impl Shard {
         }
         self.metrics.begin_command();
         match (self.advance(io, &job.invocation, attempt), loss) {
-            // Its writes are removed with the keys of the lost slot.
+            // The script's writes will be removed together with the keys of the lost slot.
             (Progress::Ended(Ending::Ran { .. }) | Progress::Delivering(_), Some(error)) => {
                 Progress::Ended(Ending::NotRun(error, CallResult::Failed))
             }
@@ -290,7 +293,7 @@ impl Shard {
         transactions
             .chain(of_block)
             .for_each(|transaction| locks.extend(self.transactions.in_progress.tickets_of(transaction)));
-        // An attempt only ever gains locks.
+        // An attempt never releases a lock, so comparing the counts detects new locks.
         if locks.len() > job.busy_locks {
             if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
                 self.env.shared.busy_scripts.fetch_add(1, Ordering::Relaxed);

@@ -191,8 +191,8 @@ async fn log(call: Rc<TaskCall>) -> Result<Out, Error> {
         3 => Some(int(args.get(2))?.max(0)),
         _ => return Err(Error::subcommand_syntax(&args)),
     };
-    // Take the configuration lock, or a concurrent ACL LOG would miss the entries that this one is still collecting
-    // from the shards.
+    // Take the configuration lock. Otherwise a concurrent ACL LOG would miss the entries that this call is still
+    // collecting from the shards.
     let reply = with_config_lock(&call.core, move |core| async move {
         let recent = on_all(&core, |shard, _| std::mem::take(&mut shard.access.recent)).await;
         let mut out = Out::default();

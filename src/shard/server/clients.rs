@@ -154,7 +154,7 @@ fn set_reply_mode(client: &mut Client, mode: ReplyMode) {
     }
 }
 
-/// Combines a new pause with the one in force. As in Redis, that one is never shortened or weakened.
+/// Combines a new pause with the current pause. As in Redis, the current pause is never shortened or weakened.
 fn extend_pause(old: Option<Pause>, new: Pause) -> Pause {
     old.map_or(new, |old| Pause {
         until_ms: old.until_ms.max(new.until_ms),

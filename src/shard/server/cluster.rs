@@ -72,7 +72,8 @@ pub(super) async fn ask_cluster_state_machine(call: &TaskCall, name: &'static st
     });
     let reply = ask_control(&call.core, |answer| ControlRequest::Cluster(ClusterControl::Command { command, answer }));
     if lock.is_some() {
-        // Unlock before the reply, which also waits for the disk and for any role change, and that needs the locks.
+        // Unlock as soon as the topology is applied. The command's reply also waits for the disk and for any role
+        // change, and a role change needs these locks.
         ask_control(&call.core, |answer| ControlRequest::Cluster(ClusterControl::AwaitTopology(answer))).await;
         call.unlock(lock);
     }
@@ -89,8 +90,8 @@ async fn has_keys(call: &TaskCall, name: &str) -> bool {
     call.on(call.slots().shard_of(slot), move |shard, _| shard.data.keyspace().has_keys_in(slot)).await.unwrap_or(true)
 }
 
-/// Applies a SETSLOT from the primary, since Valkey replicates it. It changes no data, so a failure does not break the
-/// stream.
+/// Applies a CLUSTER SETSLOT received from the primary, since Valkey replicates that command. It changes no data, so a
+/// failure does not break the replication stream.
 async fn follow_set_slot(call: &TaskCall) -> Result<Out, Error> {
     let follows = call.here(|shard, _| shard.env.config.cluster_enabled && shard.env.role != Role::Restoring);
     if follows && let Err(error) = ask_cluster_state_machine(call, "setslot").await {

@@ -50,7 +50,8 @@ pub(super) async fn hotkeys(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
     }
 }
 
-/// Starts a session. As in Redis, a session in progress is reported before invalid options.
+/// Starts a hot-key tracking session. As in Redis, the error for a session in progress takes precedence over an error
+/// for invalid options.
 async fn start(core: Rc<Core<Shard>>, options: Result<Options, Error>) -> Outcome {
     if has_foreground_session(&core) && is_active(&core) {
         return Err(Error::text("ERR hotkey tracking session already in progress"));

@@ -327,7 +327,7 @@ fn memory_info(env: &Env, used: u64, reports: &[Report], status: &Status) -> Mem
         }
     }
     databases.sort_by_key(|database| database.db);
-    // The backlog, the append-only file and the replicas share one buffer. Each byte of it is reported once.
+    // The backlog, the append-only file and the replicas share one buffer. Report each byte under only one of them.
     let beyond_backlog = status.replicas_bytes as u64;
     let stream = status.backlog.map_or(0, |backlog| backlog.bytes as u64).max(beyond_backlog);
     let aof_buffer = status.files.log.map_or(0, |log| log.waiting_bytes).min(beyond_backlog);

@@ -59,7 +59,8 @@ pub(super) async fn flush_all(call: Rc<TaskCall>) -> Result<Out, Error> {
     let databases = call.here(|shard, _| shard.env.config.databases as usize);
     let lock = call.lock_all(Mode::Exclusive).await?;
     let changes = flush(&call, 0..databases).await;
-    // Sent under the lock, so that every snapshot of later writes counts as newer than the empty one.
+    // Send this under the lock, so that any snapshot containing later writes counts as newer than the empty snapshot
+    // that FLUSHALL saves.
     let emptied = ask_control(&call.core, |answer| ControlRequest::FlushedAll { changes, answer });
     call.unlock(lock);
     let logged = sync_log(&call).await;
@@ -93,7 +94,8 @@ async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
         })
         .await;
     call.here(|shard, _| shard.data.log_call(shard.gates, &mut shard.clients, call));
-    // Tracking clients must get their invalidation before any consequence of the reply.
+    // Tracking clients must get their invalidation before the flush is answered, and so before anything that the
+    // flushing client does next.
     let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);
     while is_tracked && call.on_all(move |shard, _| shard.tracking.awaits_flush(id)).await.contains(&true) {}
     parts.iter().map(|(changes, _)| changes).sum()
@@ -169,7 +171,7 @@ pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
             pick -= sizes[chosen];
             chosen += 1;
         }
-        // The chosen shard may hold only expired keys. Then any other will do.
+        // The chosen shard may hold only expired keys. In that case, take a key from any other shard.
         for shard in (0..sizes.len()).map(|i| (chosen + i) % sizes.len()) {
             let found = call.on(shard, move |shard, _| shard.data.random_visible_key(&shard.env, database));
             key = found.await.flatten();

@@ -32,8 +32,8 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
-/// Returns the replication status. A replica has no link while it loads its files or changes its primary, and must not
-/// be reported as a primary then.
+/// Returns the replication status. A replica has no link while it loads its files or switches to another primary, but
+/// must still be reported as a replica.
 pub(super) async fn status(call: &TaskCall) -> Result<Status, Error> {
     let mut status = ask_control(&call.core, ControlRequest::Status).await.ok_or(SHUTTING_DOWN)?;
     if status.link.is_none() {
@@ -155,8 +155,7 @@ pub(super) fn psync(clients: &mut ClientTable, client: &mut Client, args: &Args<
 }
 
 impl Shard {
-    /// Runs WAIT or WAITAOF. The replicas or disks must acknowledge all writes so far, by any client, which includes
-    /// this client's.
+    /// Runs WAIT or WAITAOF. It waits for all writes made so far by any client, not just those of the calling client.
     pub(super) fn wait(
         &mut self,
         io: &mut ShardIo,

@@ -29,8 +29,8 @@ pub(super) async fn rewrite(call: Rc<TaskCall>) -> Result<Out, Error> {
     begin(&call, SaveOrder::Rewrite).await
 }
 
-/// Waits until the append-only file, if there is one, has all writes so far on disk. A block or script cannot wait: it
-/// is logged when it ends, and a rewrite may be waiting for its locks.
+/// Waits until all writes so far are fsynced to the append-only file, if there is one. A MULTI block or script does not
+/// wait, because its writes are logged only when it ends, and a rewrite may be waiting for its locks.
 pub(super) async fn sync_log(call: &TaskCall) -> Result<(), Error> {
     if call.locked || call.applied || !call.here(|shard, _| shard.env.config.appendonly) {
         return Ok(());

@@ -27,8 +27,9 @@ impl Shard {
 
     /// Runs `f` on this shard's keys on behalf of a task on any shard.
     fn for_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&Env, &mut Data) -> R) -> R {
-        // On a replica, a writing SORT ignores expiry like any applied write. Elsewhere, expired keys are hidden and
-        // left to active expiry: the task may be part of a block that wrote them and is not logged yet.
+        // On a replica, a SORT that writes ignores expiry, like any write from the primary. Otherwise expired keys are
+        // hidden, and their removal is left to active expiry, because this task may be part of a MULTI block that wrote
+        // those keys and is not logged yet.
         let applies = task.writes && self.env.role.is_replica();
         self.data.keyspace_mut().set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
         let result = f(&self.env, &mut self.data);

@@ -64,7 +64,8 @@ impl Shard {
     }
 }
 
-/// Creates a redirection to `client` and pins that client, since it is addressed by shard and socket from here on.
+/// Creates a tracking redirection to `client`. Also pins the client to its shard, because the redirection addresses it
+/// by shard and socket.
 fn redirect_to(env: &Env, client: &Client) -> Redirect {
     client.placement.pinned.set(true);
     Redirect { id: client.id, target: Some(Tracker { shard: env.id, socket: client.socket }) }

@@ -164,7 +164,7 @@ fn the_query_buffer_limit_spares_commands_that_wait_for_a_slice() {
 
 #[test]
 fn too_many_heavy_batches_do_not_wait_for_slices() {
-    // With three large replies the first batch is split, and its remainder paces the queue.
+    // With three large replies, the first batch is split, and the queued batches wait until its remainder has run.
     for large_replies in [0, 3] {
         let (mut world, large) = (World::new(2), key(1, "large"));
         let client = heavy_client(&mut world);

@@ -13,7 +13,7 @@ pub(super) struct Operation {
     /// arrival order.
     route: Option<(usize, String)>,
     pub invoked: usize,
-    /// When it returned. `None` if it is in flight or its client has disconnected.
+    /// When the operation returned. `None` if it is in flight or its client has disconnected.
     pub returned: Option<usize>,
     pub reply: Option<String>,
 }
@@ -26,13 +26,13 @@ impl Operation {
         Operation { commands, route: way, invoked, returned: None, reply: None }
     }
 
-    /// Returns whether it must take effect before an operation that began later.
+    /// Returns whether this operation must take effect before `later`, which began after it.
     fn precedes(&self, later: &Operation) -> bool {
         self.returned.is_some_and(|returned| returned < later.invoked)
             || self.route.is_some() && self.route == later.route
     }
 
-    /// Returns its commands and reply if it only read. A block aborted by WATCH counts as discarded.
+    /// Returns the operation's commands and reply if it wrote nothing. A block aborted by WATCH counts as discarded.
     fn as_read(&self) -> Option<(String, String)> {
         let reply = self.reply.clone()?;
         if let Some(before) = reply.strip_suffix("*-1 ") {

@@ -21,7 +21,7 @@ enum Deaths {
     /// Chosen by the seed.
     Random,
     None,
-    /// This client at this step.
+    /// The given client disconnects at the given step.
     One {
         step: usize,
         client: usize,

@@ -15,7 +15,7 @@ fn replica() -> World {
     world
 }
 
-/// A busy stream always has more input, so a read must not check twice.
+/// A busy replication stream always has more input, so a read that has waited once must not check the stream again.
 #[test]
 fn a_read_waits_for_the_stream_once() {
     let mut world = replica();
@@ -30,7 +30,7 @@ fn a_read_waits_for_the_stream_once() {
     world.assert_idle(&[reader]);
 }
 
-/// An answer covers only the input that had arrived when it was requested.
+/// The control executor's answer covers only the stream input that had arrived when the shard asked.
 #[test]
 fn a_read_is_not_released_with_an_earlier_one() {
     let mut world = replica();

@@ -166,7 +166,7 @@ fn a_key_written_by_a_block_is_not_removed_before_the_block_is_logged() {
         let there = key(1, "k");
         let (client, watcher) = (world.connect(0), world.connect(1));
         world.send(watcher, &format!("WATCH {there}"));
-        // Each takes a millisecond.
+        // Each DBSIZE advances the simulated clock by a millisecond.
         let until_due = "DBSIZE\n".repeat(10);
         world.send(client, &format!("MULTI\nSET {there} 10 PX 5\n{until_due}{task}\nINCR {there}\nEXEC"));
         for _ in 0..40 {
@@ -237,7 +237,7 @@ fn a_blocked_client_is_served_after_the_second_of_two_pauses() {
     hold(&world, true);
     world.settle();
     assert_eq!(world.replies(waiter), "");
-    // Its lock is granted only after the second pause has begun.
+    // The key's lock is granted only after the second pause has begun.
     world.send(reader, &format!("MULTI\nEXISTS {here}\nEXISTS {there}\nCONFIG GET maxmemory\nEXEC"));
     (0..2).for_each(|_| {
         world.tick(1, || usize::MAX);
@@ -267,7 +267,7 @@ fn a_pause_keeps_the_commands_of_a_connection_in_order() {
         world.tick(1, || usize::MAX);
     };
     send_far(&mut world, 1);
-    // That shard is paused before the client's own, which sends it one more command.
+    // Shard 1 is paused before the client's own shard, which meanwhile forwards one more command to it.
     hold(&world, 1, true);
     send_far(&mut world, 2);
     hold(&world, 0, true);
@@ -515,7 +515,7 @@ fn a_pause_ends_without_housekeeping() {
     (0..2).for_each(|core| assert!(!world.with(core, |shard, _| shard.pauses.is_paused())));
 }
 
-/// On a single-shard node, no message flushes the log in between.
+/// On a single-shard node, no message between shards flushes the log between the expiry and the SWAPDB.
 #[test]
 fn keys_that_swapdb_expires_are_logged_before_it() {
     let mut world = World::new(1);
@@ -528,7 +528,8 @@ fn keys_that_swapdb_expires_are_logged_before_it() {
     assert_eq!(world.data_of_replica(), world.data(), "{}", world.logged());
 }
 
-/// Entries that compaction has already passed end up alone in their pages if their neighbours are freed afterwards.
+/// If memory is freed during a compaction, entries that the compaction has already visited can be left alone in
+/// otherwise empty pages.
 #[test]
 fn memory_freed_during_a_compaction_triggers_another() {
     let mut world = World::new(1);
@@ -563,7 +564,7 @@ struct Scenario {
     world: World,
     rng: Rng,
     peers: Vec<Peer>,
-    /// The name that each client uses in the increasing values it pushes to its own list.
+    /// For each client, the identifier that it puts into the increasing values that it pushes to its own list.
     names: Vec<usize>,
     pushed: usize,
     demoted: bool,

@@ -17,7 +17,7 @@ struct Setting {
     operations: usize,
     /// Maximum messages that a shard receives from another shard per tick.
     messages: usize,
-    /// Single commands per thousand operations. `whole` is the number per thousand of the rest that lock whole shards.
+    /// Single commands per thousand operations. Of the remaining operations, `whole` per thousand lock whole shards.
     single: usize,
     whole: usize,
     /// Writes per thousand commands.
@@ -54,7 +54,7 @@ impl Scenario {
             kill_every: [0, 0, 300, 60, 15][rng.below(5)],
         };
         if !matches!(deaths, Deaths::Random) {
-            // Keep it short, because each step becomes a history of its own.
+            // Keep the history short, because it is replayed once for each of its steps.
             setting.operations = setting.operations.min(15);
         }
         let clients = (0..clients).map(|_| (world.connect(world.any_shard(&mut rng)), None)).collect();

@@ -237,11 +237,12 @@ impl World {
             for core in 0..self.cores.len() {
                 moved |= self.tick(core, || usize::MAX);
                 moved |= self.run_tasks(core);
-                // Eviction sleeps at times, and resumes its waiting clients when it finds the limit lifted.
+                // The eviction task sometimes sleeps. It resumes its waiting clients only when it wakes and finds the
+                // limit lifted.
                 moved |=
                     self.with(core, |shard, _| shard.data.is_evicting() && !eviction::enforces_maxmemory(&shard.env));
             }
-            // A slot move sleeps too.
+            // A slot move also sleeps between checks, so the node is not idle while one runs.
             moved |= self.shared.moves_slots.load(Ordering::Relaxed);
             quiet = if moved { 0 } else { quiet + 1 };
             if quiet == QUIET_ROUNDS {

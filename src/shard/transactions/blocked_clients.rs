@@ -66,8 +66,8 @@ impl BlockedClients {
         self.sockets.values().copied().collect()
     }
 
-    /// Returns the next clients to check for a silent disconnect. Such a client could otherwise be served in place of a
-    /// live one until the sweep finds it.
+    /// Returns the next blocked clients to check for a disconnect that produced no event. Until the periodic sweep
+    /// finds it, such a dead client could be served instead of a live one.
     pub(crate) fn next_to_check(&mut self) -> Vec<SocketId> {
         let unchecked = (Bound::Excluded(self.last_checked), Bound::Unbounded);
         let next = self.sockets.range(unchecked).take(HANG_UP_CHECKS_PER_ROUND);
@@ -108,7 +108,7 @@ impl BlockedClients {
     }
 }
 
-/// Returns the blocked command whose turn it is, if it is still blocked.
+/// Returns the blocked command that `turn` refers to, if the command is still blocked.
 pub(super) fn blocked_by(clients: &ClientTable, turn: Turn) -> Option<&Blocked> {
     clients.get(turn.waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == turn.waiter)
 }

@@ -76,14 +76,15 @@ pub(crate) fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Wai
 }
 
 impl Transactions {
-    /// On the owner: queues a blocked command for its keys. The caller updates the gates.
+    /// Queues a blocked command for its keys, on the shard that owns them. The caller updates the gates.
     pub(crate) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
         for WaitRequest { turn, name, key, want } in requests {
             self.waiters.wait(name, &key, turn, want);
         }
     }
 
-    /// On the owner: removes a command from the queues of all its keys. The caller updates the gates.
+    /// Removes a blocked command from the queues of all its keys, on the shard that owns them. The caller updates the
+    /// gates.
     pub(crate) fn remove_waiter(&mut self, waiter: Waiter) {
         self.waiters.leave(waiter);
     }
@@ -310,7 +311,7 @@ impl Shard {
         }
     }
 
-    /// Ends the next blocked clients that have disconnected silently.
+    /// Checks the next group of blocked clients, and ends those that have disconnected without an event.
     pub(in crate::shard) fn find_hung_up(&mut self, io: &mut ShardIo) {
         let sockets = self.transactions.blocked.next_to_check();
         self.end_hung_up(io, &sockets);

@@ -99,8 +99,8 @@ impl Shard {
         self.execute_actions(io, number, actions);
     }
 
-    /// Moves the change records of borrowed keys into their transaction, for the owners. Must run before another
-    /// transaction does, which can happen while a block waits for a task.
+    /// Moves the change records of borrowed keys into their transaction, so that they return to the keys' owners. Must
+    /// be called before another transaction runs, which can happen while a MULTI block waits for a task.
     pub(super) fn collect_changes(&mut self, number: usize) {
         let author = self.transactions.in_progress.author(&self.env, number);
         self.invalidate_borrowed(author);
@@ -310,7 +310,8 @@ impl Shard {
     pub(super) fn begin_queued(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
         let client = work.client();
         if let Some(socket) = client {
-            // A half-closed client can still be answered, and a closed one looks the same until something is sent.
+            // A half-closed client can still receive its reply. A fully closed client looks the same until something is
+            // sent to it.
             if io.fd(socket).is_some_and(net::is_broken) {
                 self.close(io, socket);
             }
@@ -330,7 +331,7 @@ impl Shard {
         }
     }
 
-    /// On the owner: cancels another shard's lock request, if it is still waiting.
+    /// Cancels another shard's request for a lock on this shard, if the request is still waiting.
     pub(in crate::shard) fn cancel_check_out(&mut self, io: &mut ShardIo, from: usize, number: usize) {
         let Some(ticket) = self.transactions.locks.forget_check_out(from, number) else { return };
         match self.transactions.locks.cancel(ticket) {

@@ -32,14 +32,15 @@ pub(crate) enum Work {
     Step { socket: SocketId },
     /// A blocked command whose turn was postponed until all its keys are available.
     Serve { turn: Turn, name: KeyId },
-    /// A task, which receives the transaction's number and ends it itself. `traits` describes its work under the locks.
+    /// A task, which receives the transaction's number and must end the transaction itself. `traits` describes what the
+    /// task does while it holds the locks.
     Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: CombinedFlags },
     /// A script, which ends the transaction itself.
     Script(Box<scripts::Job>),
 }
 
 impl Work {
-    /// Returns whether it may fail with BUSY instead of waiting for a script.
+    /// Returns whether this work may fail with BUSY instead of waiting for a script.
     pub(super) fn can_be_refused(&self, replication: &Replication) -> bool {
         match self {
             Work::Command { socket, .. } | Work::Block { socket } | Work::Task { socket, .. } => {
@@ -50,7 +51,7 @@ impl Work {
         }
     }
 
-    /// Returns the client whose disconnection cancels it, if there is one.
+    /// Returns the client whose disconnection cancels this work, if there is one.
     pub(super) fn client(&self) -> Option<SocketId> {
         match self {
             Work::Command { socket, .. } | Work::Block { socket } => Some(*socket),
@@ -65,7 +66,7 @@ struct Transaction {
     /// The check-outs in ascending shard order. A check-out is `None` while it is with the keys' owner.
     parts: Vec<(usize, Option<Box<CheckOut>>)>,
     work: Option<Work>,
-    /// The error that its work receives if it ends without running.
+    /// The error that the transaction's work receives if the transaction ends without running.
     refusal: Option<Error>,
 }
 
@@ -179,7 +180,8 @@ impl InProgress {
 
     // Check-outs
 
-    /// Returns a transaction's check-out for a shard, which is `None` while it is with that shard.
+    /// Returns a transaction's check-out for `shard`. The value is `None` while the check-out has been sent to that
+    /// shard and not yet returned.
     pub(super) fn part(&mut self, number: usize, shard: usize) -> &mut Option<Box<CheckOut>> {
         let parts = &mut self.slab[number].parts;
         match parts.iter_mut().find(|(of, _)| *of == shard) {

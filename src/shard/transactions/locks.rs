@@ -23,7 +23,7 @@ pub(super) type Job = Box<dyn FnOnce(&mut Shard, &mut ShardIo, Outcome)>;
 
 /// A waiter for a lock on this shard.
 pub(crate) enum Waiter {
-    /// Commands that hit a lock, and the shard they came from. They run together once it is granted.
+    /// Commands that need a locked key, and the shard they came from. They run together once the lock is granted.
     Commands {
         from: usize,
         batch: Box<Batch>,
@@ -34,7 +34,7 @@ pub(crate) enum Waiter {
     },
     /// A rare operation to run under the lock.
     Job(Job),
-    /// Blocked clients wait for this key.
+    /// A key that is to be locked so that it can be offered to the clients blocked on it.
     Round(KeyId),
     /// The keys of lost slots are to be removed.
     SlotRemoval,
@@ -209,13 +209,13 @@ impl Locks {
         self.busy.clone()
     }
 
-    /// Returns the waiters for a busy lock that can be refused.
+    /// Returns the requests that are waiting for a busy script's lock and may be refused with BUSY.
     pub(super) fn refusable_waiters(&self, busy: Ticket) -> Vec<Ticket> {
         self.table.waiting_for(busy).filter(|(_, waiter)| waiter.can_be_refused()).map(|(ticket, _)| ticket).collect()
     }
 
-    /// Marks as busy the waiters for a busy lock that cannot be refused. Returns the transactions among them, as pairs
-    /// of coordinating shard and number.
+    /// Finds the requests that wait for a busy script's lock but cannot be refused, and marks them as busy too. Returns
+    /// the transactions among them, as pairs of coordinating shard and transaction number.
     pub(super) fn propagate_busy(&mut self, io: &mut ShardIo, busy: Ticket, kind: ScriptKind) -> Vec<(usize, usize)> {
         let mut stuck = Vec::new();
         for (ticket, waiter) in self.table.waiting_for(busy).filter(|(_, waiter)| !waiter.can_be_refused()) {

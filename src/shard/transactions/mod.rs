@@ -49,18 +49,18 @@ use crate::transaction::watch::{MovedVersions, WatchTable};
 
 #[derive(Default)]
 pub(super) struct Transactions {
-    // As the owner of keys
+    // State for the keys that this shard owns
     pub locks: locks::Locks,
     watches: WatchTable,
     waiters: WaiterTable,
     ready_keys: rounds::ReadyKeys,
 
-    // For this shard's clients
+    // State for this shard's clients
     pub in_progress: in_progress::InProgress,
     pub whole_node: whole_node::WholeNodeQueue,
     pub blocked: blocked_clients::BlockedClients,
 
-    // In both roles
+    // State for both this shard's keys and its clients
     pub postponed: postponed::PostponedQueue,
 }
 
@@ -110,8 +110,8 @@ impl Transactions {
         self.locks.queue_deferred(gates, counters);
     }
 
-    /// Marks the watched keys of a database that is being flushed or swapped as modified, if they exist before or
-    /// after.
+    /// Marks the watched keys of a database that is being flushed or swapped as modified. Only keys that exist before
+    /// or after the operation are marked.
     pub(super) fn touch_watched_keys(&mut self, keyspace: &Keyspace, db: usize, other: Option<usize>) {
         for hash in self.watches.in_database(db) {
             let there = |db: usize| keyspace.has_hash(db, hash);
@@ -145,7 +145,7 @@ impl Transactions {
 }
 
 impl Shard {
-    /// Lends the parts that release locks and reserve keys for blocked clients.
+    /// Returns a [`Rounds`], which borrows the parts needed to release locks and reserve keys for blocked clients.
     #[inline]
     pub(super) fn rounds(&mut self) -> Rounds<'_> {
         let counters = &mut self.metrics.stats.counters;

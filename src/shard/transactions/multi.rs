@@ -192,7 +192,8 @@ impl Shard {
         } else if let Some(running) = &client.block.running {
             plan_block(&self.env, self.data.keyspace(), &mut plan, &running.batch);
         }
-        // Unwatch after the check-out has been sent, so that each owner still has the versions when it compares them.
+        // Unwatch only after the check-out has been sent, so that each owning shard still has the watched keys'
+        // versions when it checks them for changes.
         client.block.unwatch_after = watched.clone();
         watched.into_iter().for_each(|watched| plan.watched(watched));
         client.paused_by.add(PauseReason::TRANSACTION);

@@ -52,8 +52,8 @@ fn names_keys(env: &Env, client: &Client) -> bool {
     })
 }
 
-/// Returns whether a block with only local keys is free of lock conflicts. Watched keys count, because an
-/// acknowledged change may still be on its way back here.
+/// Returns whether a MULTI block with only local keys is free of lock conflicts. Watched keys are checked too, because
+/// another shard may have changed and acknowledged a borrowed key without having returned it yet.
 pub(super) fn is_block_free(env: &Env, hasher: &Hasher, locks: &Locks, client: &Client, watched: &[Watched]) -> bool {
     let Some(running) = &client.block.running else { return true };
     let unlocked = |watched: &Watched| locks.table().is_free(lock_key(watched.hash), Mode::Shared);
@@ -73,8 +73,9 @@ pub(super) fn plan_block(env: &Env, keyspace: &Keyspace, plan: &mut Plan, batch:
     }
 }
 
-/// Plans the fetch for the next commands of a block that has locked everything, up to the first that is not a plain
-/// data command, and counts them as fetched. Returns `None` if all their keys are on this shard.
+/// Plans the fetch of remote keys for the next commands of a block that holds the whole-node lock. The fetch stops
+/// before the first command that is not a plain data command. Counts the covered commands as fetched. Returns `None` if
+/// all their keys are on this shard.
 pub(super) fn plan_fetch(env: &Env, keyspace: &Keyspace, client: &Client, running: &mut Running) -> Option<Plan> {
     let mut plan = Plan::new(&env.slots, client.socket);
     running.fetched = running.next;

@@ -96,8 +96,8 @@ impl Shard {
     fn run_postponed(&mut self, io: &mut ShardIo) {
         for waiting in std::mem::take(&mut self.transactions.postponed).waiting.into_values() {
             match waiting {
-                // Run directly. Held-back batches arrived later, as did those waiting for a client to read, so queueing
-                // with them would reorder commands.
+                // Run the batch directly. All held-back batches arrived later, including those of clients that are not
+                // reading, so queueing after them would reorder commands.
                 Postponed::Commands { from, batch } => self.run_whole(io, from, batch),
                 Postponed::Transaction { parts, work }
                     if parts.iter().any(|(_, part)| part.claims.whole().is_some()) =>
@@ -122,7 +122,7 @@ fn traits_of_work(env: &Env, clients: &ClientTable, work: &Work) -> CombinedFlag
             Some(blocked) => CombinedFlags::of(env.commands.get(blocked.command)),
             None => CombinedFlags::default(),
         },
-        // Its block has begun, and runs as a whole.
+        // The step's MULTI block has already begun and must run to its end, so the step is never postponed.
         Work::Step { .. } => CombinedFlags::default(),
         Work::Script(job) => job.traits(),
         Work::Task { traits, .. } => *traits,

@@ -28,15 +28,16 @@ use crate::transaction::waiters::{KeyId, Turn};
 /// A ready key on its way to a waiter and back.
 pub(crate) struct ReadyKey {
     turn: Turn,
-    /// Further waiters served in the same visit. All of them only read.
+    /// Further blocked clients that are served while the key is on their shard. All of them only read the key.
     readers: Vec<Turn>,
     name: KeyId,
     checkout: Box<CheckOut>,
-    /// Whether the key is returned unserved, to wait without its lock until a transaction has served the waiter.
+    /// Whether the key is returned without the blocked client having been served. The key is then unlocked, and its
+    /// other waiters wait until a transaction has served that client.
     postponed: bool,
 }
 
-/// A waiter's turn on its own shard, with the key available.
+/// The state of serving one blocked client on its own shard, while the key that it waits for is available there.
 pub(crate) struct Serving {
     turn: Turn,
     name: KeyId,
@@ -45,12 +46,12 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
-    /// Returns the turn for a key that another shard offers.
+    /// Creates the state for serving a blocked client with a key that another shard has lent.
     pub(crate) fn of(offer: Box<ReadyKey>) -> Serving {
         Serving { turn: offer.turn, name: offer.name, offer: Some(offer) }
     }
 
-    /// Returns the key to its owner, where the round continues.
+    /// Returns the key to the shard that owns it, which then offers it to the next blocked client.
     fn give_back(self, env: &Env, io: &mut ShardIo, ready_keys: &mut ReadyKeys) {
         match self.offer {
             Some(offer) => io.post(env.slots.shard_of(self.name.slot), Message::ReadyKeyBack(offer)),
@@ -60,7 +61,8 @@ impl Serving {
 }
 
 impl Shard {
-    /// Continues a round: serves the next waiter locally, offers it the key, or ends the round.
+    /// Continues offering a ready key to its blocked clients: serves the next client if it is local, lends the key to
+    /// that client's shard otherwise, or stops if no client is left to serve.
     pub(super) fn continue_round(&mut self, io: &mut ShardIo, name: KeyId) {
         if self.pauses.is_paused() {
             self.rounds().park(name);
@@ -166,8 +168,8 @@ impl Shard {
         serving.give_back(&self.env, io, &mut self.transactions.ready_keys);
     }
 
-    /// Serves the waiter through a transaction over all its command's keys. Until then the round holds no lock and
-    /// serves no other waiter.
+    /// Serves a blocked client through a transaction over all keys of its command. Until that is done, the ready key is
+    /// unlocked and is offered to no other blocked client.
     fn postpone(&mut self, io: &mut ShardIo, serving: Serving, plan: Plan) {
         let Serving { turn, name, offer } = serving;
         match offer {

@@ -18,7 +18,7 @@ use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::{Claims, Mode, Ticket};
 use crate::transaction::waiters::{KeyId, WaiterTable};
 
-/// The rounds in progress on one shard.
+/// The rounds in progress on one shard. A round offers one ready key to the clients blocked on it, one at a time.
 #[derive(Default)]
 pub(super) struct ReadyKeys {
     /// The lock under which each round holds its key.
@@ -90,7 +90,8 @@ fn claims(name: KeyId) -> Claims {
     Claims::one(lock_key(name.key_hash()), Mode::Exclusive)
 }
 
-/// The borrows needed to check whether a key is ready and to lock it for a round.
+/// Borrows the parts of a shard that are needed to check whether a key is ready for blocked clients, and to lock it
+/// while they are served.
 pub(crate) struct Rounds<'a> {
     env: &'a Env,
     keyspace: &'a Keyspace,
@@ -127,15 +128,15 @@ impl<'a> Rounds<'a> {
         }
         match self.locks.try_acquire(&claims(name)) {
             Some(ticket) => self.begin_round(name, ticket),
-            // The writer still holds the lock, and passes it on.
+            // The writer still holds the lock, which passes to the blocked clients when the writer releases it.
             None if self.locks.table().is_exclusive(lock_key(name.key_hash())) => self.ready_keys.unclaimed.add(name),
-            // The key expired under shared locks, which are not passed on.
+            // The key expired under shared locks. Those cannot pass to the blocked clients, so request a new lock.
             None => self.queue_round(name),
         }
         self.locks.update_gate(self.gates);
     }
 
-    /// Queues for a key's lock, to check then whether the key is ready.
+    /// Requests a key's lock. Whether the key is ready for its blocked clients is checked once the lock is granted.
     fn queue_round(&mut self, name: KeyId) {
         self.locks.acquire(self.gates, self.counters, &claims(name), Waiter::Round(name));
     }
@@ -186,7 +187,8 @@ impl<'a> Rounds<'a> {
         self.ready_keys.rounds_of.contains_key(&ticket)
     }
 
-    /// Begins a round for a locked key if it is ready. During a pause, parks the key instead.
+    /// Starts serving the clients blocked on a locked key, if the key is ready. During a client pause, remembers the
+    /// key for later instead.
     fn offer_round(&mut self, name: KeyId, ticket: Ticket) {
         if !self.is_ready(name) {
             return;
@@ -205,7 +207,8 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Begins a round for a key whose lock was granted, or releases the lock if there is nothing to serve.
+    /// Starts serving the clients blocked on a key whose lock was granted. Releases the lock if no client can be
+    /// served.
     pub(super) fn on_lock_granted(&mut self, name: KeyId, ticket: Ticket) {
         self.offer_round(name, ticket);
         if !self.ready_keys.rounds_of.contains_key(&ticket) {
@@ -213,19 +216,21 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Resumes a round after a postponed turn, whose transaction still holds the key's lock.
+    /// Resumes serving a key's blocked clients after one of them was served by a transaction. That transaction still
+    /// holds the key's lock.
     pub(super) fn resume(&mut self, name: KeyId) {
         self.waiters.abort_round(name);
         self.key_changed(name.db, name.key_hash());
     }
 
-    /// Interrupts a round until the pause ends.
+    /// Stops serving a key's blocked clients until the client pause ends.
     pub(super) fn park(&mut self, name: KeyId) {
         self.ready_keys.parked.add(name);
         self.waiters.abort_round(name);
     }
 
-    /// Ends a round, and releases its lock unless other rounds run under it. Returns whether the round held a lock.
+    /// Finishes serving a key's blocked clients, and releases the lock unless other keys are being served under it.
+    /// Returns whether a lock was held for the key.
     pub(super) fn end(&mut self, name: KeyId) -> bool {
         let Some(ticket) = self.ready_keys.locks.remove(&name) else { return false };
         if let Some(rounds) = self.ready_keys.rounds_of.get_mut(&ticket) {

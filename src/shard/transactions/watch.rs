@@ -101,7 +101,7 @@ impl Shard {
 
     fn swap_databases(&mut self, io: &mut ShardIo, a: usize, b: usize) {
         // First remove watched keys that have expired in either database, or the swap would count them as changed.
-        // Inside a block nothing is removed, so there they do count.
+        // Inside a MULTI block no keys are removed, so in that case expired keys do count as changed.
         for hash in [a, b].into_iter().flat_map(|db| self.transactions.watches.in_database(db)) {
             self.data.keyspace_mut().remove_due_hash(a, hash, self.env.now_ms);
             self.data.keyspace_mut().remove_due_hash(b, hash, self.env.now_ms);

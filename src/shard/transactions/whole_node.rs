@@ -49,7 +49,7 @@ impl WholeNodeQueue {
         self.waiting.push_back((parts, work));
     }
 
-    /// Notes the end of a transaction. Returns whether it was the current one.
+    /// Records the end of a transaction. Returns whether that transaction held, or was acquiring, the whole-node lock.
     pub(super) fn on_done(&mut self, number: usize) -> bool {
         self.current.take_if(|current| *current == number).is_some()
     }
@@ -131,9 +131,9 @@ impl Shard {
         }
     }
 
-    /// Lets the script at the head of the queue try without the whole-node lock, since only the previous whole-node
-    /// lock may have been in its way. Otherwise one such lock would force every later script with undeclared keys to
-    /// take it too, for as long as they keep coming.
+    /// Lets the script at the head of the queue try to run without the whole-node lock, because its only conflict may
+    /// have been the previous holder of that lock. Otherwise a single whole-node lock would force every later script
+    /// with undeclared keys to take that lock too, for as long as such scripts keep arriving.
     #[cold]
     pub(super) fn retry_next_script(&mut self, io: &mut ShardIo) {
         match self.transactions.whole_node.waiting.pop_front() {

@@ -34,9 +34,9 @@ pub(crate) const LIBRARIES_SHARD: usize = 0;
 /// The part of a snapshot that goes to one shard.
 #[derive(Debug)]
 pub(crate) enum Parcel {
-    /// Records of that shard's keys.
+    /// Serialised records of keys that the receiving shard owns.
     Records { database: u16, bytes: Vec<u8>, offset: u64 },
-    /// A frame whose keys all belong to that shard.
+    /// A frame whose keys all belong to the receiving shard.
     Frame(Box<Frame>),
     /// The source code of all function libraries.
     Libraries(Vec<Vec<u8>>),
@@ -102,7 +102,7 @@ pub(crate) struct Load {
     libraries: Libraries,
     /// Buffer for decoding frames.
     scratch: Vec<u8>,
-    /// When the parcels received so far count as loaded, under `key-load-delay`.
+    /// The time at which the simulated `key-load-delay` for all data received so far has elapsed.
     delayed_until: Instant,
 }
 
@@ -139,7 +139,8 @@ impl Data {
         }
     }
 
-    /// Inserts a parcel of this shard's keys and returns their number. Parcels of any other load are dropped.
+    /// Inserts one parcel (a piece of a snapshot) and returns the number of keys inserted. The parcel is dropped unless
+    /// `id` is the load in progress.
     fn load_parcel(&mut self, env: &Env, scripts: &mut Scripts, id: u64, parcel: &Parcel) -> Result<u64, LoadError> {
         let Some(load) = self.load.as_mut().filter(|load| load.id == id) else { return Ok(0) };
         let max_string_bytes = MAX_STRING_BYTES;
@@ -234,12 +235,13 @@ impl Shard {
         for database in 0..self.data.keyspace.databases() {
             self.transactions.note_all_modified(database);
         }
-        // The control executor stands in as the flush's coordinator.
+        // A flush is identified by the executor that coordinates it. A load has no such shard, so use the control
+        // executor.
         self.invalidator().announce_flush(io, (CONTROL, moment));
     }
 }
 
-/// Parameters shared by a run of records.
+/// Parameters shared by consecutive snapshot records that are loaded together.
 struct Run<'a> {
     database: u16,
     offset: u64,

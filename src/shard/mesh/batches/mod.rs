@@ -26,7 +26,7 @@ pub(in crate::shard) struct Batches {
     /// because a client can become heavy within a tick.
     outgoing: Vec<[Option<Box<Batch>>; 2]>,
     /// Empty batches, kept for reuse.
-    #[allow(clippy::vec_box)] // they travel boxed
+    #[allow(clippy::vec_box)] // batches are sent between shards in boxes
     spare: Vec<Box<Batch>>,
     held_back: HeldBack,
     unread: Unread,
@@ -143,7 +143,7 @@ impl Batches {
         self.held_back.take_next(|queue| is_due(queue) && has_room_for_answers(io, queue))
     }
 
-    /// Returns the batches that wait for their clients to read.
+    /// Returns the batches that are held back because their clients are not reading replies.
     pub(crate) fn kept(&self) -> impl Iterator<Item = &Batch> {
         self.unread.batches()
     }
@@ -174,8 +174,9 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
     }
 }
 
-/// Returns whether more of a queue's held-back commands may run, which requires that their sender has taken enough of
-/// the earlier answers. Each answer can be large, because a batch keeps running until its replies reach a size limit.
+/// Returns whether more of a queue's held-back commands may run. They may if the sending shard has received enough of
+/// the earlier reply batches. Each reply batch can be large, because commands keep running until the replies reach a
+/// size limit.
 fn has_room_for_answers(io: &ShardIo, queue: &Queue) -> bool {
     queue.waits_only_for_slices() || io.untaken(queue.from) <= MAX_ANSWERS_IN_FLIGHT
 }

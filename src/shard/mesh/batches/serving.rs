@@ -19,8 +19,8 @@ use crate::tracking::Reader;
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
     pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        // Wait for memory here only if the batch is a script or others are already held back. Data commands check for
-        // full memory themselves.
+        // If memory is full, hold the batch back here only if it is a script or other batches are already held back.
+        // Data commands check for full memory themselves.
         let may_wait = self.batches.has_held_back() || is_script(&self.env, &batch);
         let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
             && !(may_wait && is_memory_full(&self.env, &mut self.gates));
@@ -90,7 +90,8 @@ impl Shard {
         is_done
     }
 
-    /// Runs a block or a postponed command as a unit. Any other waiting commands of its client arrived later.
+    /// Runs a MULTI block or a postponed command as one unit. This preserves order, because any other waiting commands
+    /// of the same client arrived later.
     pub(in crate::shard) fn run_whole(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
         if self.transactions.postponed.must_wait(&self.env, &self.gates, from, &batch.requests) {
             return self.transactions.postpone_batch(from, batch);
@@ -146,8 +147,8 @@ impl Shard {
         is_done
     }
 
-    /// Moves a command to a waiting batch if its client is not reading, or if a pause or lock applies, possibly since
-    /// the previous command. Returns whether it did.
+    /// Defers a command if its client is not reading replies, or if a pause or a lock applies to it. Any of these may
+    /// have begun since the previous command. Returns whether the command was deferred.
     #[inline]
     fn defer_if_needed(&mut self, from: usize, request: &Request, args: &Args<'_>) -> bool {
         if !self.batches.unread.is_empty() && self.batches.unread.try_hold(from, request, args) {

@@ -42,22 +42,22 @@ pub(crate) struct TaskCall {
     pub args: OwnedArgs,
     pub database: usize,
     pub proto: Proto,
-    /// Whether it comes from the primary's stream or the node's files.
+    /// Whether the command comes from the primary's stream or the node's files.
     pub applied: bool,
     pub routing: Routing,
     pub client_id: u64,
     pub socket: SocketId,
-    /// The client that sent it, or whose script calls it.
+    /// The client that sent the command, or whose script called it.
     pub sender: Author,
-    /// Whether it is part of a MULTI block, which already holds all the locks it needs.
+    /// Whether the command is part of a MULTI block, which already holds all the locks that the command needs.
     pub locked: bool,
     /// The traits to recheck once the command has its locks. A block is checked as a whole instead.
     traits: CombinedFlags,
-    /// Whether it depends on the slot map.
+    /// Whether the command depends on the map from slots to shards.
     is_routed: Cell<bool>,
-    /// The time used for key expiry, if a script called it.
+    /// The time used for key expiry, if a script called the command.
     script_now_ms: Option<u64>,
-    /// The log block that it propagates into, if a script called it.
+    /// The log block that receives the command's writes, if a script called the command.
     pub(in crate::shard) script_log: Cell<Option<LogBlock>>,
 }
 
@@ -273,8 +273,8 @@ impl TaskCall {
 }
 
 impl Shard {
-    /// Runs a call's closure on this shard. In a block, expired keys are hidden but not removed: the block may have
-    /// written them and is not logged yet, so replicas would see the removal before the write.
+    /// Runs a task's closure on this shard. Inside a MULTI block, expired keys are hidden but not removed. The block
+    /// may have written those keys and is not logged yet, so replicas would see the removal before the write.
     fn run_for_call<R>(
         &mut self,
         io: &mut ShardIo,

@@ -104,7 +104,7 @@ pub(crate) struct Authorizer<'a> {
     env: &'a Env,
     access: &'a mut Access,
     metrics: &'a mut Metrics,
-    /// The log shows a client's subscription counts.
+    /// The pub/sub registry, needed because ACL log entries show a client's subscription counts.
     registry: &'a Registry,
     exec_id: CommandId,
 }
@@ -186,7 +186,7 @@ impl Authorizer<'_> {
         Err(error)
     }
 
-    /// Counts and logs a denial. Without `io`, the log lacks the client's file descriptor.
+    /// Counts and logs an ACL denial. If `io` is `None`, the log entry omits the client's file descriptor.
     #[cold]
     pub(crate) fn deny(&mut self, io: Option<&mut ShardIo>, client: &Client, denial: Denial, context: Context) {
         self.metrics.count_denial(denial.reason);

@@ -24,7 +24,7 @@ pub(crate) struct Gates {
     pub moving: bool,
     /// `cluster-enabled`: commands may be for another node.
     pub cluster: bool,
-    /// Replies wait for fsync. Commands do not.
+    /// Replies must wait until the writes that they reveal are fsynced. The commands themselves run without delay.
     pub unsaved: bool,
 }
 

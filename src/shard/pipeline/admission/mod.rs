@@ -122,7 +122,8 @@ impl Shard {
         self.execute_command(io, client, request)
     }
 
-    /// Runs [`Shard::execute_command`] with the extra checks for the gates that are on.
+    /// Runs [`Shard::execute_command`] after the extra admission checks for whichever rare states ([`Gates`]) are
+    /// active.
     #[cold]
     pub(in crate::shard) fn execute_gated(
         &mut self,
@@ -227,8 +228,8 @@ impl Dispatch {
     }
 }
 
-/// Returns whether this is a publish that can skip the barrier. It may follow publishes still in flight, since each
-/// shard receives them in order.
+/// Returns whether the command is a publish that need not wait for the client's pending replies. It may follow other
+/// publishes that are still in flight, because each shard receives them in order.
 fn may_skip_barrier(client: &Client, command: &Command) -> bool {
     matches!(command.handler, Handler::Server(Server::Publish | Server::Spublish))
         && !client.output.replies.awaits_key_command()

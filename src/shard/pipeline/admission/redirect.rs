@@ -6,8 +6,8 @@ use crate::config::PrimaryAddress;
 use crate::session::client::Client;
 use crate::shard::Env;
 
-/// Returns the REDIRECT error for a command with these flags, if it gets one. Only for a node that is, or is
-/// becoming, a replica. `primary` is the primary that it follows, if that is known.
+/// Returns the REDIRECT error for a command with these flags, or `None` if the command is not redirected. Call this
+/// only on a node that is, or is becoming, a replica. `primary` is the node's primary, if known.
 pub(crate) fn redirect_error(
     env: &Env,
     primary: Option<&PrimaryAddress>,

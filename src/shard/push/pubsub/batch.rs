@@ -10,7 +10,7 @@ use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, KEEP_BUFFER_BYTES};
 #[derive(Clone, Copy)]
 pub(super) struct Payload<'a> {
     bytes: &'a [u8],
-    /// The same bytes, when they are large enough to be shared instead of copied.
+    /// The payload as a reference-counted buffer, if it is large enough to be shared instead of copied.
     shared: Option<&'a Bytes>,
 }
 

@@ -7,7 +7,7 @@ use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::Env;
 
-/// The held messages of each client, in both protocols. Empty while no command is running.
+/// The messages held back for each client, encoded in both RESP2 and RESP3. Empty while no command is running.
 #[derive(Default)]
 pub(super) struct Deferred(Vec<(SocketId, [Out; 2])>);
 
@@ -41,8 +41,8 @@ impl PubSub {
         !self.deferred.0.is_empty()
     }
 
-    /// Appends the messages that a client received during its own command after the reply. Inside a MULTI block they
-    /// stay deferred.
+    /// Writes the messages that a client received during its own command, placing them after that command's reply.
+    /// Inside a MULTI block the messages stay deferred.
     #[inline]
     pub(crate) fn flush_deferred(&mut self, clients: &mut ClientTable, client: &mut Client) {
         if self.has_deferred() && !client.output.muted && !client.session.modes.in_block {

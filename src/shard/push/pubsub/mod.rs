@@ -148,7 +148,7 @@ impl PubSub {
     fn answer_publish(&mut self, env: &Env, clients: &mut ClientTable, waiting: &PendingPublish) {
         let reply = &mut self.encoded[0];
         reply.clear();
-        // The publisher may be gone.
+        // The publishing client may have disconnected.
         clients.with_client(waiting.socket, |clients, client| {
             Writer::new(reply, client.session.proto).int(waiting.receivers);
             clients.ensure_output_buffer(client);

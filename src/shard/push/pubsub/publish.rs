@@ -18,7 +18,8 @@ use crate::shard::limits::KEEP_BUFFER_BYTES;
 use crate::shard::{Env, Message, ShardIo};
 use crate::slots::slot_of;
 
-/// The pub/sub state, together with the parts that a published message is written to and counted in.
+/// Borrows the pub/sub state together with the other parts of the shard that are needed to deliver a message and count
+/// it in the statistics.
 pub(crate) struct Publisher<'a> {
     pub pubsub: &'a mut PubSub,
     pub env: &'a Env,

@@ -107,7 +107,8 @@ impl PubSub {
         }
     }
 
-    /// Counts the subscriptions that the shard `owner` has added or removed. This shard's own are already counted.
+    /// Updates the subscription counts after shard `owner` has added or removed subscriptions. Changes made by this
+    /// shard are already counted.
     pub(crate) fn on_subscription_change(
         &mut self,
         env: &Env,
@@ -121,7 +122,7 @@ impl PubSub {
         }
     }
 
-    /// Sends the running client confirmations, which CLIENT REPLY does not silence.
+    /// Sends (un)subscribe confirmations to the client whose command is running. CLIENT REPLY does not silence them.
     pub(crate) fn confirm(&mut self, clients: &mut ClientTable, client: &mut Client, out: &Out) {
         if client.output.muted {
             return self.defer_for(client, out);
@@ -130,7 +131,8 @@ impl PubSub {
     }
 }
 
-/// Returns confirmations for a task to reply with. For a muted client, pushes them directly and returns nothing.
+/// Returns the (un)subscribe confirmations for a task to use as its reply. If CLIENT REPLY has muted the client, pushes
+/// them directly and returns an empty reply.
 pub(crate) fn confirm_from_task(env: &Env, clients: &mut ClientTable, client: &mut Client, out: Out) -> Out {
     if !client.output.muted {
         return out;

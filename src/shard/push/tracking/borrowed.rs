@@ -14,7 +14,7 @@ use crate::shard::data::key_changes::{Author, with_causes};
 use crate::tracking::{Place, Reader};
 use crate::transaction::checkout::CheckOut;
 
-// On the owner
+// Methods for the shard that owns the keys
 
 impl Tracking {
     /// Copies the readers of the keys that are lent for writing into the check-out.
@@ -23,7 +23,7 @@ impl Tracking {
         checkout.readers = checkout.writable_keys().filter_map(copy).collect();
     }
 
-    /// Keeps only those readers of a changed key that have read it after the change.
+    /// For a lent key that was changed, keeps only the tracking clients that read the key after the change.
     pub(crate) fn restore_readers(&mut self, checkout: &CheckOut, key: &[u8]) {
         self.table.take(key);
         if let Some(readers) = checkout.readers.get(key) {
@@ -32,7 +32,7 @@ impl Tracking {
     }
 }
 
-// On the borrower
+// Methods for the shard that borrows the keys
 
 impl Tracking {
     #[inline]

@@ -109,7 +109,7 @@ impl Invalidator<'_> {
     }
 
     /// Delivers pending invalidations to this shard's clients. Must run before each request and each message is
-    /// handled, since either may be a consequence of the write.
+    /// handled, because that request or message may have been triggered by the invalidating write.
     #[inline]
     pub(crate) fn receive(&mut self, io: &mut ShardIo) {
         if self.env.shared.of(self.env.id).inbox.is_filled() | !self.tracking.deferred.is_empty() {
@@ -142,7 +142,8 @@ impl Invalidator<'_> {
         self.clients.with_client(socket, |clients, client| lose_redirect(self.env, clients, client));
     }
 
-    /// Gives a client of this shard an invalidation. Returns false if it has quit, is gone, or is running a command.
+    /// Delivers an invalidation to a client of this shard. Returns false if the client has quit, has disconnected, or
+    /// is running a command.
     fn deliver_to(&mut self, socket: SocketId, reason: Reason, place: Place, value: Value<'_>) -> bool {
         let delivered = self.with_client(socket, |this, client| {
             let listens = !client.paused_by.has(PauseReason::ENDING);

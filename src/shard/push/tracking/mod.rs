@@ -56,7 +56,8 @@ pub(crate) struct Tracking {
     /// Invalidations for the clients of other shards, by shard.
     outgoing: Vec<Messages>,
     has_outgoing: bool,
-    /// Invalidations for clients of this shard that were running a command, or are gone.
+    /// Invalidations that could not be delivered because their client on this shard was running a command or had
+    /// disconnected.
     deferred: Messages,
     /// The number of `deferred` entries that have already been checked and are not for the client whose command is
     /// running.
@@ -160,8 +161,8 @@ impl Tracking {
         settings.prefixes.iter().for_each(|prefix| self.prefixes.remove(prefix, tracker));
     }
 
-    /// Records that a client has read a command's keys. Owners of borrowed keys are notified before the keys are
-    /// returned, so no change can come in between. Returns whether the command counts as a read.
+    /// Records that a client has read a command's keys. Returns whether the command counts as a read. The owner of a
+    /// borrowed key is notified before the key is returned, so the key cannot change before the read is recorded.
     pub(in crate::shard) fn remember_reads(
         &mut self,
         env: &Env,
@@ -223,7 +224,8 @@ impl Tracking {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     Command,
-    /// Lazy expiry during a command, whose client need not be notified, or active expiry.
+    /// The key expired, either actively or lazily during a command. In the lazy case, the command's client need not be
+    /// notified.
     Expiry,
     Eviction,
 }
@@ -236,7 +238,8 @@ pub(crate) struct Invalidator<'a> {
 }
 
 impl Invalidator<'_> {
-    /// Invalidates a changed key of this shard. `own` is where the author's invalidation goes, if it has read the key.
+    /// Sends invalidations for a changed key of this shard. If the client that made the change has read the key, `own`
+    /// gives the position of its invalidation among its replies.
     pub(crate) fn invalidate(&mut self, key: &[u8], author: Option<Author>, own: Place, cause: Cause) {
         let readers = self.tracking.table.take(key);
         self.invalidate_for(readers, key, author, own, cause);
@@ -252,8 +255,8 @@ impl Invalidator<'_> {
     ) {
         let author = author.map(|(shard, socket)| Tracker { shard, socket });
         if !self.tracking.prefixes.is_empty() {
-            // As in Redis, BCAST does not attribute an expiry to the client whose command triggered it. The per-key
-            // readers below do.
+            // As in Redis, BCAST mode does not attribute an expiry to the client whose command triggered it. The
+            // default tracking mode, handled below, does.
             let author = if cause == Cause::Command { author } else { None };
             self.tracking.prefixes.record_change(key, author, cause == Cause::Eviction);
         }
@@ -275,8 +278,8 @@ impl Invalidator<'_> {
         if limit == 0 {
             return;
         }
-        // The active shards split the limit. During a slot move each may use all of it, because a shard receives the
-        // tracked keys of its new slots before the active shard count drops.
+        // The table limit is divided among the active shards. During a slot move, each shard may use the whole limit,
+        // because a shard receives the tracked keys of its new slots before the number of active shards drops.
         let shares =
             if self.env.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.env.shared.active_shards() };
         let limit = (limit / shares as u64).max(1) as usize;

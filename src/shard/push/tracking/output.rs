@@ -19,7 +19,7 @@ pub(crate) fn send_missed_invalidations(env: &Env, clients: &mut ClientTable, cl
     push_invalidation(env, clients, client, Place::Last, Value::Anything);
 }
 
-/// Writes an invalidation in the form that the client understands, if there is one.
+/// Writes an invalidation in a form that the client understands. Writes nothing if there is no such form.
 pub(super) fn push_invalidation(
     env: &Env,
     clients: &mut ClientTable,

@@ -36,11 +36,12 @@ const SPREAD_STEPS: usize = 4;
 const SPREAD_PAUSE: Duration = Duration::from_millis(20);
 /// Interval between counts of idle CPUs under steady load. `/proc/stat` is slow to read on large machines.
 const GAUGE_MS: u128 = 1_000;
-/// The number of clients that a replication stream counts as, since it never waits for replies.
+/// For load balancing, a replication stream counts as this many clients, because the stream never waits for replies.
 const STREAM_CLIENTS: f64 = 256.0;
-/// Interval between rechecks of large slots. A slot that has shrunk but is still pinned could block a decision.
+/// Interval at which the slots classified as large are measured again. A slot that has shrunk but is still pinned to
+/// its shard could otherwise block a rebalancing.
 const LARGE_SLOTS_MS: u64 = 2_000;
-/// Slots that each round of `shards-balance shuffle` pins.
+/// Number of slots that each round of `shards-balance shuffle` pins to a shard.
 const SHUFFLED_PINS: usize = 2;
 
 const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
@@ -50,7 +51,7 @@ struct Driver {
     shared: Arc<Shared>,
     balancer: Balancer,
     gauge: CpuGauge,
-    /// Time of the last measurement, or `None` if something has changed since.
+    /// Time of the last load measurement, or `None` if a later change has made that measurement obsolete.
     measured: Option<Instant>,
     /// Whether a move required by the configuration stopped halfway.
     is_unfinished: bool,
@@ -58,8 +59,8 @@ struct Driver {
     mode: Balance,
     /// Time of the last search for large slots.
     large_slots_ms: u64,
-    /// Number of shards that have listeners. The others get no slots; opening their listeners is retried at
-    /// `listen_at_ms`.
+    /// Number of shards whose listeners are open. The remaining shards get no slots. Opening their listeners is retried
+    /// at `listen_at_ms`.
     listening: usize,
     listen_at_ms: u64,
 }
@@ -285,7 +286,8 @@ impl Driver {
         }
     }
 
-    /// Steers new connections away from the shard that isolates a disturbing slot. Returns that shard.
+    /// Steers new connections away from the shard that the balancer uses to isolate a slot whose commands delay other
+    /// clients. Returns that shard.
     fn avoid_disturbed_shard(&self) -> Option<usize> {
         let slots = self.core.with(|shard, _| shard.env.slots.clone());
         let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
@@ -294,7 +296,8 @@ impl Driver {
         avoided
     }
 
-    /// Lets the shards from index `first` upward hand off connections. An avoided shard counts as saturated.
+    /// Lets each shard with index `first` or higher move connections to other shards. The shard that new connections
+    /// avoid is treated as fully loaded.
     async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
         if let Some(busy) = self.avoid_disturbed_shard().and_then(|shard| busy.get_mut(shard)) {
             *busy = 1.0;
@@ -324,8 +327,9 @@ impl Driver {
     }
 }
 
-/// Returns whether the measured load can guide a decision. False during a snapshot, which consumes idle time and
-/// blocks slot moves, and while a replica awaits its first sync, which all shards should load.
+/// Returns whether the measured load is a sound basis for a balancing decision. It is not during a snapshot, which
+/// consumes idle time and blocks slot moves. Nor is it while a replica awaits its first sync, which all shards should
+/// help to load.
 fn is_load_representative(env: &Env, data: &Data) -> bool {
     let awaits_data = env.role == (Role::Replica { link_up: false }) && data.key_count() == 0;
     !data.snapshots().is_running() && !awaits_data

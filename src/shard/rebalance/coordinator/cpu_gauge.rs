@@ -46,8 +46,8 @@ impl CpuGauge {
     }
 }
 
-/// Returns the total time in which these CPUs ran nothing for this machine. Returns `None` in sandboxes that show other
-/// CPUs or only zeros.
+/// Returns the total idle time of these CPUs, in seconds, from the text of `/proc/stat`. Returns `None` in sandboxes
+/// that list other CPUs or only zeros.
 fn idle_seconds(stat: &str, cpus: &[usize]) -> Option<f64> {
     let idle_ticks = |line: &str| {
         let numbers: Vec<u64> = line.strip_prefix("cpu")?.split(' ').map_while(|word| word.parse().ok()).collect();

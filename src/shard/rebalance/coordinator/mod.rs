@@ -40,7 +40,7 @@ impl Coordinator {
         info.last = text;
     }
 
-    /// Sets the shards that the next balancing round admits. Any that were still pending exit.
+    /// Sets the new shards that join the node in the next balancing round. Shards that were still waiting to join exit.
     pub(crate) fn set_pending_shards(&mut self, pending: Option<PendingShards>) {
         self.pending_shards = pending;
     }

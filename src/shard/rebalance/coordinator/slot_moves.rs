@@ -33,11 +33,13 @@ use crate::shard::rebalance::slot_moves::{Obstacle, Phase, Step, TRANSFERS_PER_S
 use crate::shard::{Shard, ShardIo};
 use crate::slots::{SlotHandover, SlotMap};
 
-/// A slot that needs more transfers than this is large. The balancer avoids moving it.
+/// A slot counts as large if moving it takes more than this many transfers (usually one per segment of keys). The
+/// balancer avoids moving large slots.
 const LARGE_SLOT_TRANSFERS: usize = 2 * TRANSFERS_PER_STEP;
-/// Minimum number of checks for work in flight before giving up. When ticks are long, so is each check.
+/// Minimum number of checks for work in flight before a slot move gives up. With long ticks, a single check could use
+/// up the whole timeout.
 const MIN_DRAIN_CHECKS: usize = 3;
-/// The pause between two checks.
+/// The delay between two checks for work in flight.
 const DRAIN_POLL: Duration = Duration::from_micros(100);
 
 const MOVING: Error = Error::text("ERR slots are changing their core already");
@@ -107,8 +109,8 @@ async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Out
     if flag(true) {
         return Err(MOVING);
     }
-    // A step makes small allocations of many sizes on executors that may have had none. Each could fault in a huge page
-    // while all clients wait.
+    // A step of a slot move makes small allocations of many sizes, possibly sizes that the executor has never
+    // allocated. Each such allocation could fault in a huge page while all clients wait.
     let small_pages = SmallPagesGuard::begin();
     let outcome = steps.await;
     drop(small_pages);
@@ -140,7 +142,7 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
     Some(now.towards(target, slots))
 }
 
-/// Quiesces the node and takes one step.
+/// Quiesces the node, then performs one step of a slot move or adds the pending shards.
 async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(), Error> {
     // A script that is already older than the drain timeout is unlikely to end within it, and each attempt would stall
     // all clients.
@@ -176,7 +178,8 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usiz
     let (until, mut checks) = (Instant::now() + need.drain_timeout(), 0);
     loop {
         checks += 1;
-        // Check without locks first: a command that queued for them would be more work in flight.
+        // Check for work in flight before taking the locks. Otherwise commands would queue for those locks and add to
+        // the work in flight.
         let mut obstacle = find_obstacle(core, step, None).await;
         if obstacle.is_none() {
             let lock = lock_all(core).await.ok_or(SHUTTING_DOWN)?;
@@ -200,8 +203,8 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usiz
     }
 }
 
-/// Drains in-flight messages with an all-to-all round trip, and returns the greatest obstacle found. `holder` is the
-/// shard whose task holds all locks.
+/// Drains in-flight messages with an all-to-all round trip, and returns the longest-lasting obstacle to the step that
+/// any shard reports. `holder` is the shard whose task holds all locks.
 async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
     let mut found = ask_control(core, ControlRequest::PauseStream).await.flatten();
     let ask_all = |shard: usize| {

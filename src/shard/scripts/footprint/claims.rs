@@ -23,8 +23,8 @@ pub(in crate::shard::scripts) struct KeyClaims<'a> {
 }
 
 impl KeyClaims<'_> {
-    /// Claims a script's declared keys, which the footprint's transaction holds if it has one. Returns `false` if the
-    /// script must wait for them.
+    /// Claims a script's declared keys. If the footprint has a transaction, that transaction already holds them.
+    /// Returns `false` if the script must wait for the keys.
     pub(crate) fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
         for key in declared_keys(args, invocation.keys) {
             let hash = footprint.hash(self.data.keyspace().hasher(), key);
@@ -145,8 +145,8 @@ impl KeyClaims<'_> {
         hash
     }
 
-    /// Saves a key's before-image if the next command may change it. If that would cost more than locking the whole
-    /// node, claims the node instead.
+    /// Saves a key's current value for rollback, if the next command may change the key. If saving it would cost more
+    /// than locking the whole node, claims the whole node instead.
     fn take_image(
         &mut self,
         footprint: &mut Footprint,

@@ -39,35 +39,37 @@ type Name = (usize, u64);
 pub(super) struct Footprint {
     /// The selected database.
     pub database: usize,
-    /// The time that all its commands see.
+    /// The frozen time that all of the script's commands see.
     pub now_ms: u64,
-    /// The reply to TIME. It is frozen as in Redis 7.2, but only for one time slice, so that a loop waiting on it ends.
+    /// The time that TIME returns to the script. It is frozen as in Redis 7.2, but only for one time slice, so that a
+    /// loop that waits for TIME to advance can end.
     pub time_us: Option<u64>,
     /// Whether memory was above `maxmemory` at the start and the script lacks `allow-oom`.
     pub is_out_of_memory: bool,
-    /// Whether it has called a write command.
+    /// Whether the script has called a write command.
     pub wrote: bool,
     pub reply_needs_fsync: bool,
-    /// Whether a message that it published has subscribers.
+    /// Whether a message that the script published has subscribers.
     pub has_receivers: bool,
     pub log: LogBlock,
-    /// The slots that it uses. Set in cluster mode, unless the script comes from the primary.
+    /// The slots that the script uses. Set in cluster mode, unless the script comes from the primary.
     pub slots: Option<ScriptSlots>,
 
     holds_whole_node: bool,
     pub was_suspended: bool,
-    /// Whether it has passed `busy-reply-threshold`.
+    /// Whether the script has run longer than `busy-reply-threshold`.
     pub is_busy: bool,
-    /// The keys that it has claimed. When it holds the whole node, only those of other shards.
+    /// The keys that the script has claimed. While the script holds the whole-node lock, only keys of other shards are
+    /// listed.
     keys: HashMap<Name, Key>,
     /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
     /// The databases of `keys`. A lock covers a key in all databases.
     databases: Vec<usize>,
-    /// The local keys that it must lock before it is suspended.
+    /// The local keys that the script must lock before it is suspended.
     unlocked: Claims,
     tickets: Vec<Ticket>,
-    /// The transaction under which it began.
+    /// The transaction under which the script began.
     transaction: Option<usize>,
     /// The transactions that fetched undeclared keys, in order.
     fetches: Vec<usize>,
@@ -121,8 +123,8 @@ impl Footprint {
         (self.log, self.deferred_effects) = Default::default();
     }
 
-    /// Directs log entries into the script's block until [`Footprint::leave_log`]. Unless `replicates`, only expiries
-    /// are logged.
+    /// Directs log entries into the script's log block until [`Footprint::leave_log`] is called. If `replicates` is
+    /// false, only expiries are logged.
     #[inline]
     pub(super) fn enter_log(&mut self, data: &mut Data, replicates: bool) {
         data.begin_block(std::mem::take(&mut self.log));
@@ -146,8 +148,8 @@ impl Footprint {
         self.deferred_effects.push(effect);
     }
 
-    /// Defers a tracked read so that it is recorded again after the commit. The script's earlier writes remove their
-    /// keys from the tracking table only then.
+    /// Arranges for a read by a tracking client to be recorded again after the script commits. The commit removes the
+    /// keys that the script wrote from the tracking table, which would also erase a later read of those keys.
     pub(super) fn repeat_read_after_changes(&mut self, call: &Call, args: &Args<'_>, reader: Reader) {
         if self.wrote && !self.deferred_effects.is_empty() {
             self.defer(Effect::TrackedRead(*call, args.to_owned(), reader));
@@ -174,7 +176,7 @@ impl Footprint {
         keys.0.into_iter().for_each(|name| self.add(name, Some(transaction)));
     }
 
-    /// Returns its locks on this shard, and the transactions that hold its other locks.
+    /// Returns the script's locks on this shard, and the transactions that hold its other locks.
     pub(super) fn locks(&self) -> (&[Ticket], impl Iterator<Item = usize>) {
         (&self.tickets, self.transaction.iter().chain(&self.fetches).copied())
     }

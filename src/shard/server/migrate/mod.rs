@@ -119,7 +119,8 @@ impl Transfer<'_> {
     async fn send(&mut self, batch: Batch) -> Outcome {
         let replies = loop {
             match self.try_send(&batch.commands).await {
-                // The loop ends, because each round closes one cached link and a new link is never stale.
+                // The retry loop terminates, because each retry closes one cached link and a newly opened link is never
+                // stale.
                 Ok(Replies { failure: Some(Failure::Stale), .. }) => self.lease = None,
                 replies => break replies?,
             }
@@ -216,7 +217,7 @@ fn dump_keys(env: &Env, data: &mut Data, database: usize, keys: &mut vec::IntoIt
         && let Some(key) = keys.next()
     {
         let Some(taken) = view.exists(&key).then(|| view.copy(&key)).flatten() else { continue };
-        // Relative, since the target's clock may differ; 0 stands for no expiry.
+        // Send a relative TTL, because the target's clock may differ. 0 means no expiry.
         let ttl_ms = taken.expire_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms).max(1)).to_string();
         let payload = rdb::dump(&taken.value, compression);
         let words = [name, &key, ttl_ms.as_bytes(), &payload, b"REPLACE"];

@@ -27,7 +27,7 @@ use crate::shard::limits::{MIGRATE_CACHED_LINKS, MIGRATE_LINK_IDLE, MIGRATE_REPL
 /// watches.
 const RESOLVER_TOKEN: u32 = 0;
 
-/// The target and settings that calls must agree on to share a link.
+/// The target and connection settings of a MIGRATE call. Calls may reuse a link only if these are equal.
 #[derive(PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub host: String,
@@ -67,7 +67,8 @@ impl Pipeline {
 }
 
 pub(super) struct Replies {
-    /// The outcomes in command order. After a failure, only those of the first commands.
+    /// The outcome of each command, in order. If the link failed, only the commands answered before the failure are
+    /// listed.
     pub outcomes: Vec<Outcome>,
     pub failure: Option<Failure>,
 }
@@ -102,7 +103,7 @@ enum Health {
 struct Link {
     endpoint: Endpoint,
     health: Health,
-    /// When it last made progress or was given work.
+    /// When the link last made progress or was given work.
     active: Instant,
     /// A partly received reply.
     input: Vec<u8>,
