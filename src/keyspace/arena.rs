@@ -119,9 +119,10 @@ impl<T: Default> Arena<T> {
         cell
     }
 
-    /// Truncates trailing empty chunks, because `pick` needs most chunks to be non-empty. A truncated chunk stays in
-    /// `open` until `open_chunk` pops it. Its number is reused only once `open` is empty, so it never appears there
-    /// twice.
+    /// Removes the empty chunks at the end of the arena, because `pick_random_cell` needs most chunks to be non-empty.
+    ///
+    /// The number of a removed chunk stays in the `open` list until `chunk_with_free_cell` pops it. Chunk numbers are
+    /// reused only when that list is empty, so the list never holds a number twice.
     fn drop_empty_tail(&mut self) {
         while self.chunks.last().is_some_and(Chunk::is_empty) {
             self.chunks.pop();

@@ -19,10 +19,10 @@ use crate::slots::SLOTS;
 /// The data sent between shards for one borrowed key.
 #[derive(Debug, Default)]
 pub enum Borrowed {
-    /// The key does not exist, or is not in transit.
+    /// No entry is sent, because the key does not exist or is not being transferred.
     #[default]
     None,
-    /// The entry itself, removed from its owner's table.
+    /// The key's entry, which was removed from the owning shard's table so that the borrower can modify it.
     Moved(Entry),
     /// A read-only alias of an entry that stays with its owner.
     Lent(Lent),
@@ -41,7 +41,8 @@ impl Keyspace {
         &self.hasher
     }
 
-    /// Checks out a key of this shard, for writing if `changes` is set. The caller holds the key's lock.
+    /// Locates a key of this shard and hands its entry to another shard. If `changes` is set, the entry is removed so
+    /// that it can be written. Otherwise a read-only alias is returned. The caller holds the key's lock.
     pub fn check_out(&mut self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64, changes: bool) -> Borrowed {
         let Some(place) = self.tables[db].find(hash, key) else { return Borrowed::None };
         // If this shard does not expire keys itself, the borrowing command decides whether an expired key is visible.
@@ -62,7 +63,7 @@ impl Keyspace {
     pub fn check_in(&mut self, db: usize, hash: KeyHash, visit: Borrowed, was_there: bool) {
         self.checked_out[db] -= usize::from(was_there);
         if let Borrowed::Moved(mut entry) = visit {
-            // Clear the entry's snapshot mark, which may belong to a snapshot that has since ended.
+            // Clear the mark by which a snapshot recognises entries to skip. The snapshot that set it may have ended.
             entry.set_mark(0);
             if let Some(place) = self.tables[db].find(hash, entry.key()) {
                 error!(
@@ -89,8 +90,8 @@ impl Keyspace {
         }
     }
 
-    /// Adds a borrowed key to this keyspace of borrowed keys. If `changes` is set, the key may be modified, created or
-    /// deleted here.
+    /// Stores a key that was borrowed from another shard. If `changes` is set, this shard may modify, create or delete
+    /// the key.
     pub fn insert_borrowed(&mut self, db: usize, hash: KeyHash, visit: Borrowed, changes: bool) {
         self.claims.add(db, hash, changes);
         let entry = match visit {
@@ -101,7 +102,7 @@ impl Keyspace {
         self.insert(db, hash, entry);
     }
 
-    /// Removes a key from this keyspace of borrowed keys and returns its current entry.
+    /// Removes a key that was borrowed from another shard, and returns its current entry.
     pub fn remove_borrowed(&mut self, db: usize, hash: KeyHash, key: &[u8]) -> Borrowed {
         self.claims.remove(db, hash);
         let Some(place) = self.tables[db].find(hash, key) else { return Borrowed::None };
@@ -213,7 +214,8 @@ mod tests {
         assert!(view.discard(key) && !view.exists(key));
     }
 
-    /// `foo` belongs to the second shard. Changes that the first shard makes without claiming the key are discarded.
+    /// Changes that the first shard makes to `foo`, a key of the second shard, are discarded unless it has borrowed the
+    /// key.
     #[test]
     fn changes_to_unclaimed_keys_are_discarded() {
         let (mut one, mut two, mut borrowed) = shards();

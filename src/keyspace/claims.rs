@@ -19,7 +19,7 @@ type KeyId = (usize, u64);
 /// The access rights to a borrowed key.
 #[derive(Debug, Default)]
 struct Claim {
-    /// Number of transactions that have borrowed the key. Always 1 for a writable key.
+    /// Number of transactions that have borrowed the key. It is always 1 if the key was borrowed for writing.
     holders: usize,
     changes: bool,
 }
@@ -65,13 +65,14 @@ pub(super) struct Strays {
 }
 
 impl Keyspace {
-    /// Returns whether the last command made a stray access, and discards the scratch keyspace.
+    /// Returns whether the last command accessed a key that it had not declared. Discards the scratch keyspace that
+    /// received such accesses.
     #[inline]
     pub fn take_had_strays(&mut self) -> bool {
         self.strays.is_some() && self.strays.take().is_some()
     }
 
-    /// Returns whether this keyspace of borrowed keys holds the key for writing.
+    /// Returns whether the key has been borrowed from another shard for writing.
     pub fn may_change(&self, db: usize, hash: KeyHash) -> bool {
         self.claims.may_change(db, hash)
     }
@@ -82,7 +83,7 @@ impl Keyspace {
         self.strays.as_ref().is_some_and(|strays| strays.names.contains(&(db, hash.hash)))
     }
 
-    /// Returns the scratch keyspace, creating it if needed.
+    /// Returns the scratch keyspace that receives accesses to undeclared keys, creating it if needed.
     pub(super) fn strays(&mut self) -> &mut Keyspace {
         if self.strays.is_none() {
             let mut space = self.new_for_borrowed();
@@ -95,7 +96,7 @@ impl Keyspace {
         }
     }
 
-    /// Logs a stray access and redirects the key to the scratch keyspace.
+    /// Logs a command's access to an undeclared key, and redirects that key to the scratch keyspace.
     #[cold]
     pub(super) fn add_stray(&mut self, db: usize, hash: KeyHash, key: &[u8], what: &str) {
         error!("a command {what}, which is a bug: '{}' in database {db}", key.escape_ascii());

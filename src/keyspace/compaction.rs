@@ -7,7 +7,7 @@
 use super::Keyspace;
 use crate::base::memory::DefragStats;
 
-/// Limit on the bytes moved per step. A step can exceed it by one part of a value.
+/// Limit on the bytes that one defragmentation step moves. The last allocation that a step moves can exceed the limit.
 const MAX_MOVED_BYTES_PER_STEP: usize = 256 << 10;
 
 /// The cursor of a defragmentation pass.
@@ -29,8 +29,8 @@ impl Compaction {
 }
 
 impl Keyspace {
-    /// Advances the pass by `budget` entries, elements and segments, overshooting by at most one segment of elements.
-    /// Returns whether work remains.
+    /// Continues defragmentation until it has visited about `budget` items (entries, collection elements and segments).
+    /// It can exceed the budget by one segment of a collection. Returns whether work remains.
     pub fn compact_some(&mut self, walk: &mut Compaction, budget: usize) -> bool {
         let enough = DefragStats { seen: walk.moves.seen + budget, bytes: walk.moves.bytes + MAX_MOVED_BYTES_PER_STEP };
         let is_enough = |moves: &DefragStats| moves.seen >= enough.seen || moves.bytes >= enough.bytes;
@@ -112,7 +112,8 @@ mod tests {
         }
     }
 
-    /// The remaining elements of large collections move in bounded steps, together with their associated data.
+    /// After deletions, defragmentation moves the remaining elements of large collections and their data in bounded
+    /// steps.
     #[test]
     fn elements_of_large_collections_move() {
         const ELEMENTS: usize = 60_000;

@@ -27,11 +27,13 @@ use std::ops::Range;
 use super::arena::Arena;
 use crate::types::extendible::directory_index;
 
-/// The root doubles only while it has at most 2^(`ROOT_BITS` - 1) children, so it grows to 64 KiB.
+/// Limits the size of the root level to 2^`ROOT_BITS` children (64 KiB). The root doubles only while it has at most
+/// half that many.
 pub(super) const ROOT_BITS: u8 = 14;
-/// Maximum bits of the root, however narrow the range in use. This caps the root at 1 MiB if the range later widens.
+/// Maximum number of position bits that index the root level, even if few positions are in use. This caps the root at 1
+/// MiB if the range of positions later widens.
 const MAX_ROOT_BITS: u8 = 18;
-/// Maximum bits of a level below the root: 16 KiB of children.
+/// Maximum number of position bits that index a subdirectory, which limits its children to 16 KiB.
 const LEVEL_BITS: u8 = 12;
 
 const ROOT: u32 = u32::MAX;
@@ -107,14 +109,14 @@ struct Location {
     segment: u32,
 }
 
-/// The buddy of a segment: its candidate for a merge.
+/// The segment with which a given segment could merge (its buddy).
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Neighbour {
     /// The segment covers all positions and has no buddy.
     None,
     /// A segment in the buddy range, of equal or greater depth.
     Segment(u32),
-    /// The buddy range is a subdirectory with several segments.
+    /// The positions of the buddy are covered by a subdirectory with several segments.
     Directory,
 }
 
@@ -224,8 +226,8 @@ impl Directory {
         added
     }
 
-    /// Returns the depth, at most `depth`, that a segment at `position` needs: the greatest one whose buddy range is in
-    /// use.
+    /// Returns the depth that a segment at `position` needs. This is the greatest depth, up to `depth`, at which the
+    /// segment's buddy would cover some positions in use.
     pub(super) fn least_depth(&self, position: u64, depth: u8) -> u8 {
         let is_needed = |depth: &u8| {
             let (other, free) = (position ^ 1 << (64 - depth), u64::MAX.checked_shr((*depth).into()).unwrap_or(0));
@@ -265,8 +267,8 @@ impl Directory {
         }
     }
 
-    /// Points all children of two merged buddies to `merged`. Both had depth `before`, which is above 0, and the result
-    /// has depth `depth`.
+    /// Updates the directory after two buddy segments were merged into the segment `merged`. `before` is their old
+    /// depth, which is above 0, and `depth` is the new depth.
     pub(super) fn merge(&mut self, position: u64, before: u8, depth: u8, merged: u32) {
         let number = self.locate(position).level;
         let level = self.level_mut(number);
@@ -316,7 +318,8 @@ impl Directory {
         self.root.children[span].fill(segment);
     }
 
-    /// Must be called after the range of positions in use has changed.
+    /// Recounts the root's deepest children and halves the root if possible. Must be called after the range of
+    /// positions in use has changed.
     pub(super) fn finish_range_change(&mut self) {
         self.root.count_deepest();
         self.halve_while_possible(ROOT);

@@ -83,7 +83,7 @@ impl Keyspace {
         if self.expiry_mode != ExpiryMode::Own {
             return ExpireProgress { complete: true, ..progress };
         }
-        // Fields get at most half of the budget, so that they cannot starve key expiry.
+        // Expiring hash fields gets at most half of the budget, so that it cannot starve the expiry of keys.
         let no_fields_left = self.expire_due_fields(now_ms, budget / 2, &is_unlocked, &mut progress);
         let mut looked_at = 0;
         let mut idle_dbs = 0;
@@ -160,7 +160,8 @@ impl Keyspace {
         match table.position_after(last) {
             Some(next) => table.walk_at = next,
             None => {
-                // The walk has seen every segment, and its minimum includes the expiries set in the meantime.
+                // The cycle has visited every segment. `walk_earliest_ms` also accounts for expiries that were set
+                // during the pass, so it is a lower bound for the whole table.
                 table.next_due_ms = table.walk_earliest_ms;
                 table.walk_at = 0;
                 self.expiry_db = (db + 1) % self.tables.len();
@@ -191,7 +192,7 @@ impl Keyspace {
         }
     }
 
-    /// Removes the key with this hash if its expiry equals `at_ms`, a time in the past, regardless of the expiry mode.
+    /// Removes the key with this hash if its expiry equals `at_ms`, which is in the past. The expiry mode is ignored.
     pub fn expire_at(&mut self, db: usize, hash: KeyHash, at_ms: u64) {
         if let Some(place) = self.tables[db].find_hash(&self.hasher, hash)
             && self.tables[db].entry(place).expire_at_ms() == Some(at_ms)

@@ -8,9 +8,10 @@ use super::entry::Entry;
 use super::{Keyspace, ValueRef, first_position, slot_at};
 
 impl Keyspace {
-    /// Calls `visit` with the position, database, key, value and expiry of each key, in position order. Starts at
-    /// `from`, which must be in a slot of this keyspace, and stops after `last_slot` or before the next slot of another
-    /// shard. Returns the last position covered, or the value that `visit` breaks with.
+    /// Calls `visit` with the position, database, key, value and expiry of each key, in position order.
+    ///
+    /// Starts at position `from`, which must be in a slot of this keyspace. Stops after `last_slot`, or earlier at a
+    /// slot that another shard owns. Returns the last position covered, or the value with which `visit` breaks.
     pub fn export_range(
         &self,
         mut from: u64,

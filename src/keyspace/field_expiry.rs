@@ -91,8 +91,10 @@ impl FieldExpiries {
     }
 }
 
-/// Returns the earliest field or member expiry of a value of any type. A type that returns an expiry here must also
-/// be handled by [`take_expired`], by the event that follows it, and by `note_fields`.
+/// Returns the earliest expiry among the fields or members of a value, if it has any.
+///
+/// A value type that supports such expiries also needs handling in [`take_expired`], in the keyspace event that
+/// `expire_fields` records, and in `Removals::note_fields`.
 #[inline]
 pub(super) fn earliest_of(value: ValueRef<'_>) -> Option<u64> {
     match value {
@@ -131,8 +133,8 @@ enum Remaining {
     None,
 }
 
-/// Removes expired fields from an entry's hash: up to `budget` of the earliest, plus those in `named`. A packed hash
-/// loses all its expired fields.
+/// Removes expired fields from the hash in `entry`. Removes up to `budget` fields in order of expiry, and also every
+/// expired field listed in `named`. From a packed hash, it removes all expired fields.
 fn take_expired<'n>(
     entry: &mut Entry,
     now_ms: u64,
@@ -174,8 +176,9 @@ fn take_expired<'n>(
 }
 
 impl Keyspace {
-    /// Removes expired fields from the hash at `place`, if the expiry mode allows: up to `budget` of the earliest, plus
-    /// those in `named`. Deletes the key if it becomes empty. Returns the number of fields removed.
+    /// Removes expired fields from the hash at `place`, if the expiry mode allows. Removes up to `budget` fields in
+    /// order of expiry, and also every expired field listed in `named`. Deletes the key if the hash becomes empty.
+    /// Returns the number of fields removed.
     pub(super) fn expire_fields<'n>(
         &mut self,
         db: usize,
@@ -209,7 +212,8 @@ impl Keyspace {
                 self.changes.note(db, hash, entry.key(), ChangeKind::Event(EventClass::Generic, "del"));
             }
         }
-        // Reinsert even if the deadline is unchanged, because the active cycle has popped it.
+        // Reinsert the hash into the expiry index even if its deadline is unchanged, because the active expiry cycle
+        // may have popped it from the index.
         table.field_expiries.replace(hash, before, after);
         if left == Remaining::None {
             drop(table.remove(place, hash));

@@ -5,7 +5,8 @@ use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline};
 use crate::slots::{self, SLOT_BITS};
 pub use crate::types::rng::Rng;
 
-/// Number of hash bits in an entry's tag. The position uses the other bits, so tag and position are independent.
+/// Number of hash bits stored in an entry's pointer (its tag). A key's position in the table uses the other hash bits,
+/// so the two are independent.
 pub(super) const TAG_BITS: u32 = 14;
 /// Number of position bits below the slot bits.
 pub(super) const BELOW_SLOT_BITS: u32 = u64::BITS - SLOT_BITS;

@@ -7,7 +7,8 @@
 use super::{KeyHash, Keyspace};
 pub(super) use crate::base::prefetch::line;
 
-/// Keys prefetched per batch. A CPU has about this many loads in flight at most, and their lines fit in the L1 cache.
+/// Number of keys prefetched per batch. This is about the number of loads that a CPU can have in flight, and the cache
+/// lines of one batch fit in the L1 cache.
 pub(super) const PREFETCH_BATCH: usize = 16;
 
 impl Keyspace {

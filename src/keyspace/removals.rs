@@ -11,7 +11,7 @@ use super::Kind;
 pub struct Removals {
     on: bool,
     names: Vec<u8>,
-    /// The database, the kind, and the end offset in `names` of each record.
+    /// One item per record: its database, its kind, and the offset in `names` at which its name ends.
     list: Vec<(u16, RemovalKind, usize)>,
 }
 

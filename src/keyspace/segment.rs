@@ -28,9 +28,10 @@ pub(super) struct Segment {
     entries: Vec<Entry>,
     fingerprints: Vec<u8>,
     pub earliest_ms: u64,
-    /// Snapshot epoch. A snapshot with a higher epoch has yet to write this segment.
+    /// The segment's snapshot epoch. If the running snapshot has a higher epoch, it still has to write this segment.
     pub version: u64,
-    /// Sum of [`capped_expiry`] over the entries, so that a table can add or subtract a whole segment.
+    /// Sum of [`capped_expiry`] over the entries. With it, a table can update its average TTL in one step when a whole
+    /// segment is added or removed.
     expiry_sum_ms: u64,
     /// Number of entries with an expiry.
     volatile: u32,
@@ -121,7 +122,7 @@ impl Segment {
         if rest.is_empty() {
             return None;
         }
-        // Compare the tail as a full chunk that overlaps the previous one, and mask out the overlap.
+        // Compare the last fingerprints as one full chunk that overlaps the previous chunk, and mask out the overlap.
         if let Some(last) = self.fingerprints.last_chunk::<STEP>() {
             let seen = STEP - rest.len();
             return accept_of(self.len() - STEP, matches(last, fingerprint(tag)) & (u32::MAX << seen));
@@ -137,8 +138,8 @@ impl Segment {
         prefetch::line(self.fingerprints.as_ptr().wrapping_add(64));
     }
 
-    /// Prefetches the pointers of all entries with the tag's fingerprint. For one key in seven, the first match is a
-    /// false positive.
+    /// Prefetches the pointers of all entries whose fingerprint matches `tag`. Prefetching only the first match would
+    /// pick the wrong entry for one key in seven.
     #[inline]
     pub(super) fn prefetch_pointers(&self, tag: u16) {
         self.find_fingerprint(tag, |bucket| {
@@ -241,12 +242,12 @@ impl Segment {
         }
     }
 
-    /// Makes `earliest_ms` exact.
+    /// Recomputes `earliest_ms` from the entries, turning the lower bound into the exact earliest expiry.
     pub(super) fn tighten_earliest(&mut self) {
         self.earliest_ms = self.entries.iter().filter_map(Entry::expire_at_ms).min().unwrap_or(NEVER);
     }
 
-    /// Releases spare capacity, if there is enough of it.
+    /// Shrinks the arrays if a large part of their capacity is unused.
     #[inline]
     pub(super) fn shrink(&mut self) {
         if should_shrink(self.len(), self.entries.capacity()) {
@@ -261,7 +262,7 @@ impl Segment {
     }
 
     /// Moves the entries whose position has `bit` set into a new segment. `bit` counts from the most significant bit,
-    /// and is the first bit that the entries need not share.
+    /// and is the first bit in which the entries' positions can differ.
     pub(super) fn split(&mut self, hasher: &Hasher, bit: u8) -> Segment {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN && bit >= self.depth);
         self.entries.iter().for_each(Entry::prefetch);

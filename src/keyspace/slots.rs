@@ -35,7 +35,8 @@ impl Keyspace {
         self.tables.iter().filter(|table| table.len() > 0)
     }
 
-    /// Returns the cost of moving all of this shard's slots, in transfers (see [`super::table::transfer`]).
+    /// Returns the cost of moving all of this shard's slots to other shards. The unit, a transfer, is defined in
+    /// [`super::table::transfer`].
     pub fn transfers(&self) -> usize {
         self.used_tables().map(Table::transfers).sum()
     }
@@ -47,7 +48,8 @@ impl Keyspace {
 
     /// Returns the slots that each need more than `max_transfers` transfers.
     pub fn large_slots(&self, max_transfers: usize) -> Vec<u16> {
-        /// A safety factor: an estimate can be half of the true count, and this is twice what that requires.
+        /// The factor by which a slot's estimated cost is multiplied. An estimate can be as low as half of the true
+        /// cost, so 2 would suffice, and 4 leaves a margin.
         const MARGIN: usize = 4;
         if self.transfers() <= max_transfers {
             return Vec::new();

@@ -63,7 +63,7 @@ pub struct Keyspace {
     pub(super) stats: Stats,
     /// The database that the active expiry cycle is scanning.
     pub(super) expiry_db: usize,
-    /// Key changes, recorded while there is a listener.
+    /// The log of key changes. It records only while a feature such as WATCH or keyspace notifications needs it.
     pub changes: Changes,
     /// Expired and evicted keys, recorded while a journal needs them.
     pub removals: Removals,
@@ -72,9 +72,9 @@ pub struct Keyspace {
     pub(super) checked_out: Vec<usize>,
     /// Number of aliases of each lent entry that other shards hold, by database and hash.
     pub(super) lent: HashMap<(usize, u64), usize>,
-    /// The claims on borrowed keys. Used only in a keyspace of borrowed keys.
+    /// The access rights to keys borrowed from other shards. Used only in the keyspace that holds borrowed keys.
     pub(super) claims: Claims,
-    /// The running command's stray accesses. Normally `None`.
+    /// The running command's accesses to keys that it did not declare. Normally `None`.
     pub(super) strays: Option<Box<Strays>>,
     /// Epoch of the most recently started snapshot.
     pub(super) epoch: u64,
@@ -195,9 +195,8 @@ impl Keyspace {
         Garbage::new(tables.collect())
     }
 
-    /// Returns a random live key, or `None` if there is none. As on a Redis replica, it may return an expired key if
-    /// the expiry mode keeps those and all keys have an expiry. Removes nothing, because the keys may be locked or
-    /// lent.
+    /// Returns a random unexpired key, or `None` if there is none. As in Redis, a replica on which all keys have an
+    /// expiry may return an expired key. Removes no expired keys, because they may be locked or lent to another shard.
     pub fn random_key(&mut self, db: usize, now_ms: u64) -> Option<&[u8]> {
         let table = &self.tables[db];
         let mut last = table.pick(&mut self.rng)?;

@@ -10,12 +10,12 @@ use super::{KeyHash, Keyspace, StrRef, ValueRef};
 /// Length from which a string is too expensive to copy for a single write.
 const LONG_STRING_BYTES: usize = 256 << 10;
 
-/// The cost that a before-image adds to the next write.
+/// The cost that keeping a key's before-image (its copy for rollback) adds to the next write to that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UndoCost {
     /// A small value is copied.
     Small,
-    /// The nodes on one path through a collection are copied: microseconds.
+    /// The write copies only the nodes on one path through a collection, which takes microseconds.
     Collection,
     /// A long string may be copied.
     Unbounded,
@@ -35,7 +35,7 @@ impl BeforeImage {
 }
 
 impl Keyspace {
-    /// Returns whether the key or any of its fields has expired, in which case even a read modifies it.
+    /// Returns whether the key or any of its fields has expired. If so, even a read command modifies the key.
     pub fn has_due(&self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> bool {
         let table = &self.tables[db];
         table.find(hash, key).map(|place| table.entry(place)).is_some_and(|entry| {
@@ -68,8 +68,9 @@ impl Keyspace {
         }
     }
 
-    /// Drops an image. A collection that shares most of its memory with the current value is dropped immediately,
-    /// because the lazy-free queue would wrongly count it as memory about to be freed.
+    /// Drops a before-image that is not needed for a rollback. If the image is a collection that shares most of its
+    /// memory with the current value, it is dropped immediately. In the lazy-free queue, the shared memory would
+    /// wrongly count as about to be freed.
     pub fn discard_image(&self, image: BeforeImage) {
         let Some(entry) = image.entry else { return };
         let ValueRef::Object(before) = entry.value() else { return };

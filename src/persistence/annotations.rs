@@ -17,12 +17,12 @@ pub enum Annotation<'a> {
     /// `#TS:<seconds>`, as Redis writes it with `aof-timestamp-enabled`: the following commands ran at that time or
     /// later.
     Time { unix_s: u64 },
-    /// `#REPL:<replication ID>:<offset>:<database>`: the following bytes are that replication stream from that offset
-    /// on. Specific to Basalt. For a database other than 0, the line is followed by a SELECT that is not part of the
-    /// stream; see [`select_command`].
+    /// `#REPL:<replication ID>:<offset>:<database>`, which is specific to Basalt. The bytes after this line are the
+    /// replication stream with the given ID, starting at the given offset. For a database other than 0, the line is
+    /// followed by a SELECT that is not part of the stream; see [`select_command`].
     Position(StreamPosition<'a>),
-    /// `#REPL-END`: Basalt stopped appending here. It resumes with a position, so commands without one were appended by
-    /// another server.
+    /// `#REPL-END`: Basalt stopped appending here. Basalt always writes a `#REPL:` line when it resumes, so any
+    /// commands that follow without such a line were appended by another server.
     Closed,
 }
 
@@ -36,7 +36,8 @@ pub(crate) fn select_command(db: u64) -> Vec<u8> {
 }
 
 impl<'a> Annotation<'a> {
-    /// Appends the line, and for a position its SELECT.
+    /// Appends the annotation's line to `out`. A `Position` is followed by the SELECT command for its database, if
+    /// needed.
     pub fn write(&self, out: &mut Vec<u8>) {
         let line = match self {
             Annotation::Time { unix_s } => format!("{TIME}{unix_s}\r\n"),

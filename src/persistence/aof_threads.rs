@@ -19,18 +19,19 @@ use crate::persistence::{AppendOnly, Disk};
 use crate::resp::Out;
 use crate::runtime::Signal;
 
-/// The maximum number of syncs in flight. Overlap spares a client the wait for an earlier sync, and disks can combine
-/// concurrent syncs.
+/// The maximum number of concurrent fsync calls. With several, a client need not wait for an earlier fsync to finish
+/// before its own starts, and the disk can combine them.
 pub(crate) const MAX_CONCURRENT_SYNCS: usize = 3;
 
-/// The location of the files.
+/// The folder and the file name prefix of the append-only file.
 #[derive(Clone)]
 pub struct Names {
     pub folder: String,
     pub file: String,
 }
 
-/// Work for the I/O threads. `at` is a stream offset, and `base` the number of the base that the job concerns.
+/// A unit of work for the I/O threads. In each variant, `at` is an offset in the replication stream, and `base` is the
+/// number of the base file that the job belongs to.
 pub(crate) enum Job {
     /// Appends the stream up to `at`.
     Append {
@@ -39,13 +40,15 @@ pub(crate) enum Job {
         at: u64,
         sync: Sync,
     },
-    /// Starts a new append-only file whose base is not written yet. Its first increment starts with `head`.
+    /// Starts a new append-only file whose base file is not written yet. `head` is written at the start of the first
+    /// incremental file.
     Begin {
         head: Vec<u8>,
         at: u64,
         base: u64,
     },
-    /// Starts an increment with `head` for a rewrite. The existing files stay valid until the new base is finished.
+    /// Starts a new incremental file for a rewrite, and writes `head` at its start. The existing files stay valid until
+    /// the new base file is finished.
     Increment {
         head: Vec<u8>,
         at: u64,
@@ -63,7 +66,7 @@ pub(crate) enum Job {
 pub(crate) enum Sync {
     No,
     Yes,
-    /// Syncs, but signals the completed write first, because a consumer of the stream waits only for the write.
+    /// Reports that the write is complete, and then syncs. Readers of the replication stream wait only for the write.
     AfterReport,
 }
 
@@ -80,14 +83,14 @@ impl Job {
 }
 
 pub struct Completion {
-    /// For the latency monitor.
+    /// The event name under which the latency monitor records the job.
     pub event: &'static str,
     pub took: Duration,
     /// The ticket with which the job was submitted.
     pub ticket: u64,
     pub base: Option<u64>,
     pub result: Result<Outcome, String>,
-    /// Nothing is appended before [`Job::Recover`].
+    /// Whether an error has blocked all appends until a [`Job::Recover`] succeeds.
     pub is_broken: bool,
     pub size: u64,
     pub base_size: u64,
@@ -112,8 +115,8 @@ pub(crate) struct AofThreads {
 }
 
 impl AofThreads {
-    /// Starts the threads. `files` hold the stream up to `at`. `before` is the previous set of threads, which is joined
-    /// first. `signal` is raised whenever there is progress.
+    /// Starts the I/O threads. `files` contain the replication stream up to offset `at`. The new threads first wait for
+    /// `before`, the previous I/O threads, to exit. `signal` is raised whenever there is progress.
     pub(crate) fn start(
         before: Option<JoinHandle<()>>,
         signal: Arc<Signal>,
@@ -153,7 +156,8 @@ impl AofThreads {
     }
 
     pub(crate) fn submit(&self, ticket: u64, job: Job) {
-        // Sending fails only if the threads have panicked. Then no job completes any more and writers wait.
+        // Sending fails only if the I/O threads have panicked. In that case no job completes, and writing clients keep
+        // waiting.
         let _ = self.jobs.send((ticket, job));
     }
 
@@ -173,7 +177,8 @@ const CLOSED: &str = "the append-only file is not open";
 /// State shared by the threads.
 struct Common {
     names: Names,
-    /// Held by the thread that takes the next job until it has appended, which keeps jobs in order.
+    /// The job queue. A thread holds this lock from taking a job until it has appended the job's data, which keeps the
+    /// jobs in order.
     jobs: Mutex<Receiver<(u64, Job)>>,
     work: Mutex<Work>,
     sync_ended: Condvar,
@@ -192,7 +197,8 @@ struct Work {
     broken: Option<String>,
 }
 
-/// A thread's own descriptor for the current increment. The kernel reports a write error once per open file.
+/// One I/O thread's own file descriptor for the current incremental file. Each thread needs its own, because the kernel
+/// reports a write error only once per open file.
 #[derive(Default)]
 struct ThreadFile(Option<(u64, File)>);
 
@@ -220,8 +226,8 @@ impl Common {
         let (base, result) = match job {
             Job::Append { note, out, at, sync } => {
                 if sync != Sync::No && !tail.is_current(&work) {
-                    // Wait for the other syncs: their threads may have received an error that they have not recorded
-                    // yet.
+                    // Wait for the syncs of the other threads, which may have received an error that they have not
+                    // recorded yet.
                     work = self.await_syncs(work);
                 }
                 let mut result = work.append(tail, &note, &out, at, sync);
@@ -347,7 +353,8 @@ impl Work {
                     (Some(base), Ok(Outcome::BaseAt(place)))
                 }
                 Err(error) if files.is_sound() => {
-                    // The old increment has been synced, so a rollback stops here.
+                    // The previous incremental file has been synced, so a later rollback must not go back before this
+                    // offset.
                     self.synced = self.appended;
                     (Some(base), Err(error.to_string()))
                 }

@@ -23,22 +23,25 @@ use crate::runtime::Signal;
 
 /// The maximum size of one append job.
 const MAX_APPEND_BYTES: u64 = 8 << 20;
-/// The minimum distance in the stream between two entries of [`AofWriter::marks`].
+/// The minimum distance, in bytes of the replication stream, between two batch boundaries recorded in
+/// [`AofWriter::marks`].
 const MARK_BYTES: u64 = 256 << 10;
-/// This many pending bytes are submitted at once, even if nothing waits for them.
+/// When this many bytes are pending, they are written immediately, even if no client or replica waits for them.
 const FLUSH_THRESHOLD_BYTES: u64 = 1 << 20;
-/// How long smaller amounts accumulate when nothing waits for them.
+/// How long small amounts of pending data are collected before they are written, if no client or replica waits for
+/// them.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// Syncs overlap only if one takes longer than this. On a faster disk, overlap would mean fewer writes per sync, and
-/// cost more CPU time than it saves in waiting.
+/// Several syncs run concurrently only if a sync takes longer than this. On a faster disk, concurrent syncs would each
+/// cover fewer writes, and the extra CPU time would outweigh the shorter wait.
 const SLOW_SYNC: Duration = Duration::from_millis(2);
-/// `appendfsync everysec`.
+/// The interval between syncs under `appendfsync everysec`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// `appendfsync no`: unsynced bytes stay in memory, so syncing cannot be left to the kernel indefinitely.
+/// The interval between syncs under `appendfsync no`. Bytes stay in the backlog until they are synced, so syncing
+/// cannot be left to the kernel indefinitely.
 const LAZY_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const LAZY_SYNC_BYTES: u64 = 32 << 20;
-/// A write or sync that takes longer than this pauses writers.
+/// Clients' write commands are paused while a file write or sync has been running for longer than this.
 const LATE_SYNC: Duration = Duration::from_secs(2);
 /// The limit on bytes held in memory for the I/O threads.
 pub const MAX_PENDING_BYTES: u64 = 64 << 20;
@@ -55,7 +58,8 @@ const RETRY: Duration = Duration::from_millis(500);
 /// A job that was submitted and has not completed.
 struct InFlightJob {
     ticket: u64,
-    /// The stream offset at which the job's data ends. All journal batches numbered below `number` end at or before it.
+    /// The stream offset at which the job's data ends. All journal batches with a number below the `number` field end
+    /// at or before this offset.
     end: u64,
     number: u64,
     syncs: bool,
@@ -73,10 +77,10 @@ enum Repair {
     Later(Instant),
 }
 
-/// The point where a new base ends and its first increment starts.
+/// The offset in the replication stream at which a new base file ends and its first incremental file starts.
 enum BaseCut {
     None,
-    /// The cut will be at this offset or later.
+    /// The snapshot for the base has not started yet. It will start at offset `from` or later.
     Awaited {
         from: u64,
     },
@@ -91,7 +95,7 @@ pub struct AofWriter {
     /// Jobs in flight, oldest first.
     in_flight: VecDeque<InFlightJob>,
     tickets: u64,
-    /// The file has a base, so appended data survives a restart.
+    /// Whether the append-only file has a complete base file. Only then does appended data survive a restart.
     pub has_base: bool,
     /// Whether the stream is being appended to the file. False before the snapshot for the first base has started, and
     /// while the data set is being replaced by another node's.
@@ -111,14 +115,14 @@ pub struct AofWriter {
     noted_s: u64,
     /// The end of the last job that ended on a command boundary. An annotation may be inserted only there.
     command_boundary: u64,
-    /// Some of the stream offsets at which unsubmitted journal batches end, each with the number of the next batch.
-    /// Jobs end at these offsets where possible.
+    /// Offsets at which unsubmitted journal batches end, each with the number of the next batch. Not every batch is
+    /// listed. Append jobs end at these offsets where possible.
     marks: VecDeque<(u64, u64)>,
     /// The replication ID last written to the file.
     id: String,
-    /// The last job wrote [`Annotation::Closed`].
+    /// Whether the last job wrote [`Annotation::Closed`].
     is_closed: bool,
-    /// The error of the last job and when it occurred, which times the retry.
+    /// The error of the last job, and the time of the failure, from which the retry delay is measured.
     pub failed: Option<(String, Instant)>,
     repair: Repair,
     pub size: u64,
@@ -126,8 +130,8 @@ pub struct AofWriter {
 }
 
 impl AofWriter {
-    /// Resumes `files`, which hold the stream up to `offset`. Without files, the writer starts with a base that is
-    /// still to be written.
+    /// Starts a writer that appends to `files`, which contain the replication stream up to `offset`. If `files` is
+    /// `None`, a base file must be written first.
     pub fn start(
         before: Option<JoinHandle<()>>,
         signal: Arc<Signal>,
@@ -182,8 +186,8 @@ impl AofWriter {
         }
     }
 
-    /// Marks the end of this node's appends, unless an annotation cannot be written at this point. Appending may resume
-    /// afterwards.
+    /// Writes a `#REPL-END` annotation to mark the end of this node's appends. Does nothing if the file has failed, has
+    /// no base, or ends in the middle of a command. Appending may resume afterwards.
     pub fn close(&mut self) {
         let is_sound = self.has_base && self.failed.is_none() && self.repair == Repair::None;
         if self.is_closed || !is_sound || self.submitted != self.command_boundary {
@@ -208,8 +212,9 @@ impl AofWriter {
 
     /// Returns the offset up to which the stream may be sent to replicas.
     ///
-    /// Replicas must not get ahead of what this node would recover after a process crash, or with `appendfsync always`
-    /// after a power loss. A failing or slow disk does not keep acknowledged writes from them.
+    /// Replicas must not receive data that this node would lose in a process crash (or, with `appendfsync always`, in a
+    /// power loss). The limit is lifted if the disk fails or is slow, so that replicas still receive acknowledged
+    /// writes.
     pub fn sendable(&self, policy: AppendFsync) -> u64 {
         let is_slow = || {
             let holds_up = |flight: &&InFlightJob| flight.is_exclusive || flight.end > self.threads.written();
@@ -235,7 +240,7 @@ impl AofWriter {
         if self.follows { stream.offset().saturating_sub(self.synced) } else { 0 }
     }
 
-    /// Whether no work remains, apart from work that a failing disk rejects.
+    /// Returns whether no job is in flight, and either everything is synced or the disk is failing.
     pub fn is_idle(&self, stream: &Stream) -> bool {
         let has_failed = self.failed.is_some() && self.repair != Repair::Wanted;
         self.in_flight.is_empty() && (has_failed || self.unsynced_bytes(stream) == 0)
@@ -270,12 +275,13 @@ impl AofWriter {
 
     // A new base
 
-    /// Prepares for the cut of a new base: bytes after `from` may belong to its increment.
+    /// Notes that the snapshot for a new base file is about to start. Stream bytes after `from` are held back, because
+    /// they may belong to the next incremental file.
     pub fn await_cut(&mut self, from: u64) {
         self.base_cut = BaseCut::Awaited { from };
     }
 
-    /// Records the position of the awaited cut.
+    /// Records the stream position at which the snapshot for the new base file was taken.
     pub fn cut(&mut self, position: StreamPosition<'_>) {
         let mut head = Vec::new();
         Annotation::Position(position).write(&mut head);
@@ -308,7 +314,7 @@ impl AofWriter {
     /// Records the stream's current offset as a batch end.
     fn mark(&mut self, stream: &Stream) {
         let here = (stream.offset(), stream.next_number());
-        // Marks from another history are invalid.
+        // If the stream's offset has moved backwards, the recorded batch ends belong to an earlier replication history.
         if self.marks.back().is_some_and(|(offset, _)| *offset > here.0) {
             self.marks.clear();
         }
@@ -329,12 +335,12 @@ impl AofWriter {
         last
     }
 
-    /// Submits the work that is due. `is_awaited` means that a reader waits for the write. With `note_s`, a timestamp
-    /// is written whenever the second has changed.
+    /// Submits the writes and syncs that are due. `is_awaited` means that a reader of the stream waits for the write.
+    /// If `note_s` gives the current Unix time, a timestamp annotation is written whenever the second has changed.
     pub fn pump(&mut self, stream: &Stream, policy: AppendFsync, is_awaited: bool, note_s: Option<u64>) {
         self.mark(stream);
         if self.follows && self.synced == stream.offset() {
-            // This includes batches that were never appended because the base contains them.
+            // Batches that were never appended also count as synced, because the base file contains their writes.
             self.synced_number = stream.next_number();
         }
         // If no client waits for syncs, one at a time is enough; appends continue concurrently.
@@ -381,7 +387,7 @@ impl AofWriter {
                 AppendFsync::Everysec => self.synced_at.elapsed() >= SYNC_INTERVAL,
                 AppendFsync::No => self.synced_at.elapsed() >= LAZY_SYNC_INTERVAL || unsynced >= LAZY_SYNC_BYTES,
             };
-        // Only a sync shows that the disk works again.
+        // After a failure, always sync, because only a successful sync shows that the disk works again.
         let syncs = is_sync_due || self.failed.is_some();
         let is_asked = is_awaited || matches!(self.base_cut, BaseCut::At { .. });
         let is_due =
@@ -389,8 +395,8 @@ impl AofWriter {
         if !is_due || (pending == 0 && (!syncs || self.is_syncing())) {
             return;
         }
-        // End the job at the end of a journal batch. Otherwise that batch would be reported as durable only with a
-        // later job. Only a batch above the size limit is split.
+        // End the job at the end of a journal batch, because a batch that is split is reported as durable only after a
+        // later job. A batch is split only if it exceeds the size limit of a job.
         let limit = end.min(self.submitted + MAX_APPEND_BYTES);
         let mark = self.take_mark(limit);
         let until = mark.map_or(limit, |(offset, _)| offset);

@@ -21,7 +21,7 @@ pub(crate) fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
         if stem.strip_prefix(TEMPORARY_PREFIX).is_some_and(is_numbers) {
             remove(&folder.join(&name));
         } else if let Some(numbers) = stem.strip_prefix("temp-").filter(|numbers| is_numbers(numbers)) {
-            // `<pid>`, `<pid>-<n>` or `<time>.<pid>`.
+            // The numbers in the file name have the form `<pid>`, `<pid>-<n>` or `<time>.<pid>`.
             let pid = numbers.split(['-', '.']).nth(usize::from(numbers.contains('.')));
             if killed_pid.is_some() && pid.and_then(|pid| pid.parse().ok()) == killed_pid {
                 remove(&folder.join(&name));

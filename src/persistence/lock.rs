@@ -25,15 +25,15 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Locks `path`, an append-only folder or an RDB file, which need not exist yet. Other names in the same folder
-    /// stay free.
+    /// Locks `path`, which is an append-only folder or an RDB file and need not exist yet. Other paths in the same
+    /// parent folder are not locked.
     pub fn take(path: &Path) -> Result<Lock, Error> {
         // The working directory may change before the lock file is removed.
         let lock = lock_file(&path::absolute(path).map_err(|error| Error::io(path, error))?);
         match claim(&lock) {
             Ok(Some(mut file)) => {
                 let killed_pid = holder(&lock).split(' ').nth(1).and_then(|pid| pid.parse().ok());
-                // The lock is held even if the name cannot be written.
+                // The lock is held even if the description of this process cannot be written to the lock file.
                 let _ = file.set_len(0).and_then(|()| file.write_all(own_name().as_bytes()));
                 Ok(Lock { _file: file, path: lock, killed_pid })
             }
@@ -62,8 +62,8 @@ fn lock_file(path: &Path) -> PathBuf {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Remove it while still locked: a process that opened it meanwhile sees that it is unlinked. A leftover is
-        // harmless.
+        // Remove the lock file before unlocking it, so that a process that has already opened it notices that it is
+        // unlinked. If the removal fails, the leftover file is harmless.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -84,8 +84,8 @@ pub(super) fn claim(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Removes a file that its writer has [`claim`]ed, if the writer is gone. Returns whether it did. On a file system
-/// without locks that cannot be known, and the file stays.
+/// Removes a file that was locked with [`open_and_lock`], if the locking process is gone. Returns whether the file was
+/// removed. On a file system without locks, the file is never removed.
 pub(super) fn remove_if_unlocked(path: &Path) -> io::Result<bool> {
     let remove = || {
         let file = OpenOptions::new().write(true).open(path)?;
@@ -104,7 +104,7 @@ fn lock(file: &File) -> io::Result<bool> {
     let Err(error) = sys::try_lock(file) else { return Ok(true) };
     match error.raw_os_error() {
         Some(libc::EWOULDBLOCK) => Ok(false),
-        // A file system without locks is no reason not to start.
+        // If the file system does not support locks, continue without the lock.
         Some(libc::ENOLCK | libc::EOPNOTSUPP | libc::ENOSYS) => Ok(true),
         _ => Err(error),
     }

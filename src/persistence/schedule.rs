@@ -7,13 +7,14 @@ use crate::config::{Config, SavePoint};
 
 /// The pause after a failure: Redis's `CONFIG_BGSAVE_RETRY_DELAY`.
 const RETRY_S: u64 = 5;
-/// Each failed rewrite leaves one more increment, so after this many consecutive failures the pause is long and doubles
-/// each time.
+/// After this many consecutive failed rewrites, the retry delay becomes long and doubles with each failure. The reason
+/// is that every failed rewrite leaves one more incremental file.
 const BACKOFF_FAILURES: u64 = 3;
 const FIRST_BACKOFF_S: u64 = 60;
 const MAX_BACKOFF_S: u64 = 3600;
 
-/// Returns the first save point that is reached with `changes` changes since a snapshot that is `age_s` seconds old.
+/// Returns the first `save` rule that is satisfied, given `changes` changes since the last snapshot, which is `age_s`
+/// seconds old.
 pub(crate) fn due_save_point(points: &[SavePoint], changes: u64, age_s: u64) -> Option<&SavePoint> {
     points.iter().find(|point| changes >= point.changes.max(1) && age_s > point.seconds)
 }
@@ -25,7 +26,8 @@ pub(crate) fn due_rewrite(config: &Config, bytes: u64, base_bytes: u64) -> Optio
     (percentage > 0 && bytes > config.auto_aof_rewrite_min_size && growth >= percentage).then_some(growth)
 }
 
-/// The earliest time for an automatic retry; immediately by default. Client commands ignore it.
+/// The earliest time at which a failed save or rewrite is retried automatically. The default allows an immediate retry.
+/// Commands such as BGSAVE ignore this time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Retry {
     after_s: u64,

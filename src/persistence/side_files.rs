@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use super::storage::sync_parent;
 
-/// The maximum number of side files with one suffix. Reaching it means that something creates them in a loop.
+/// The maximum number of backup copies (side files) with the same suffix. Reaching the limit indicates that copies are
+/// being created in a loop.
 pub(super) const MAX_SIDE_FILES: u32 = 1000;
 
 /// Copies the bytes from offset `from` on to `<path>.cut-<from>`.
@@ -18,7 +19,8 @@ pub(crate) fn keep_tail(path: &Path, from: u64) -> io::Result<PathBuf> {
     create(path, &format!("cut-{from}"), |side| copy(path, from, side))
 }
 
-/// Keeps a file that is only ever replaced by a rename as `<path>.<suffix>`: a hard link where possible, else a copy.
+/// Preserves a file as `<path>.<suffix>`, using a hard link if possible and a copy otherwise. The original must never
+/// be modified in place, only replaced by a rename.
 pub(crate) fn keep_whole(path: &Path, suffix: &str) -> io::Result<PathBuf> {
     let source = fs::canonicalize(path)?;
     let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
@@ -57,7 +59,8 @@ fn copy(path: &Path, from: u64, side: &Path) -> io::Result<()> {
     let mut copy =
         OpenOptions::new().write(true).create_new(true).mode(source.metadata()?.mode() & 0o666).open(side)?;
     io::copy(&mut source, &mut copy).and_then(|_| copy.sync_all()).inspect_err(|_| {
-        // Report the first error. The source is still intact.
+        // Ignore a failure to remove the partial copy, so that the copy's error is reported. The source is still
+        // intact.
         let _ = fs::remove_file(side);
     })
 }

@@ -20,7 +20,8 @@ pub(crate) struct SimulatedDisk(Arc<Mutex<State>>);
 
 struct State {
     contents: Vec<Content>,
-    /// Maps names to indices in `contents`: as currently visible, and as on disk.
+    /// The map from file names to indices in `contents`, as processes currently see it. `durable` is the same map as
+    /// stored on disk.
     visible: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
     /// Directory changes that are not on disk yet.

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::lock;
 use super::storage::sync_parent;
 
-/// Distinguishes Basalt's temporary snapshots, which are locked while being written, from Redis's, which are not.
+/// The file name prefix of Basalt's temporary snapshots. It distinguishes them from Redis's temporary snapshots, which
+/// are not locked while they are being written.
 pub(super) const TEMPORARY_PREFIX: &str = "temp-basalt-";
 
 /// Bytes written between incremental syncs, which keep the final sync short: Redis's `REDIS_AUTOSYNC_BYTES`.
@@ -135,8 +136,9 @@ impl Destinations {
 #[derive(Clone)]
 pub struct Destination {
     pub path: PathBuf,
-    /// The manifest of an append-only file that also has the snapshot's writes. It gets the snapshot's modification
-    /// time, so that the next start does not consider the append-only file stale.
+    /// The path of the append-only file's manifest, if that file also contains all writes in the snapshot. The manifest
+    /// is given the snapshot's modification time, so that the next start-up does not consider the append-only file
+    /// stale.
     pub manifest: Option<PathBuf>,
     number: u64,
     installed: Arc<Mutex<(u64, PathBuf)>>,
@@ -147,7 +149,7 @@ impl Destination {
         SnapshotFile::in_folder(self.path.parent().unwrap_or(Path::new(".")), syncs)
     }
 
-    /// Prevents older snapshots from being installed. Used when this snapshot will not be installed either.
+    /// Prevents older snapshots from being installed, without installing this snapshot.
     pub fn supersede_older(&self) {
         let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
         if installed.0 < self.number {

@@ -47,8 +47,8 @@ impl Counts {
         self.channels + self.patterns + self.shard_channels
     }
 
-    /// Returns the count in a subscription confirmation: channels and patterns count together, shard channels
-    /// separately.
+    /// Returns the subscription count to send in the reply to a (un)subscribe command. Channels and patterns are
+    /// counted together, and shard channels are counted separately.
     pub(crate) fn for_confirmation(self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.channels + self.patterns,
@@ -87,7 +87,7 @@ impl Topic {
 
 type Topics = HashMap<Bytes, Topic>;
 
-/// The subscriptions of one client, with their numbers.
+/// The subscriptions of one client. Each name maps to a sequence number that gives the order of subscribing.
 #[derive(Default)]
 struct Subscriptions {
     channels: HashMap<Bytes, u64>,

@@ -31,7 +31,8 @@ pub enum Reason {
     /// A corrupt packed collection.
     Packed,
     NotAScore,
-    /// A continuation part of a value whose first part is missing or has another type.
+    /// A later part of a value that was split into several records, where the first part is missing or has a different
+    /// type.
     OrphanPart,
     /// An element occurs twice in its collection.
     DuplicateElement,

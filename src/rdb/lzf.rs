@@ -11,7 +11,7 @@
 //!   byte-identical. This explains the odd hash, why position 0 is never matched, and why copies stop short of the end
 //!   of the input.
 
-/// The longest literal run, the longest copy and the largest copy distance.
+/// The maximum length of a run of literal bytes.
 const MAX_LITERALS: usize = 1 << 5;
 const MAX_COPY: usize = (1 << 8) + (1 << 3);
 const MAX_DISTANCE: usize = 1 << 13;
@@ -24,8 +24,8 @@ pub(crate) const MAX_EXPANSION: u64 = MAX_COPY as u64 / 3;
 
 /// An LZF compressor that reuses its table of recent positions between calls.
 pub(crate) struct Compressor {
-    /// For each hash, the last position with that hash, plus `base`. Entries not above `base` are from an earlier input
-    /// or are position 0.
+    /// For each hash, the last input position with that hash, stored with `base` added. A stored value of `base` or
+    /// less counts as empty: it comes from an earlier input or from position 0.
     slots: Box<[u32; SLOTS]>,
     base: u32,
     /// The last output.
@@ -193,8 +193,10 @@ impl Encoder<'_> {
         }
     }
 
-    /// Returns the match length between `earlier` and the current position, with liblzf's limit. The limit is two bytes
-    /// before the end of the input, except for the lengths that liblzf tries without checking for the end.
+    /// Returns the length of the match between the bytes at `earlier` and those at the current position.
+    ///
+    /// To produce the same output as liblzf, a match stops two bytes before the end of the input. The exceptions are
+    /// the lengths that liblzf compares without checking for the end.
     fn copy_len(&self, earlier: usize) -> usize {
         let rest = &self.input[self.at..];
         let bound = (rest.len() - 2).min(MAX_COPY);

@@ -33,7 +33,8 @@ const LZF: u8 = 3;
 /// The longest decimal form of a 32-bit integer.
 const MAX_INT32_CHARS: usize = 11;
 
-/// Shorter strings are not compressed. LZF must also save [`LZF_MIN_GAIN`] bytes.
+/// The minimum length of a string that is compressed. The compressed form is used only if it saves at least
+/// [`LZF_MIN_SAVED_BYTES`] bytes.
 const LZF_MIN_BYTES: usize = 21;
 const LZF_MIN_GAIN: usize = 4;
 

@@ -38,7 +38,7 @@ pub struct StreamWriter {
     checksum: Option<Crc64>,
     /// The database of the last chunk.
     db: Option<u16>,
-    /// Sizes that were not written yet.
+    /// For each database, the key count and expiry count, until they have been written to the stream.
     sizes: Vec<Option<(u64, u64)>>,
 }
 

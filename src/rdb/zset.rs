@@ -26,7 +26,7 @@ pub(super) const PACKED: u8 = LISTPACK;
 pub(super) const ZSET_2: u8 = BINARY_SCORES;
 
 const SCORE_BYTES: usize = size_of::<f64>();
-/// Special values of the length byte of a text score.
+/// The length byte that stands for NaN in a score stored as text.
 const NAN: u8 = 253;
 const INFINITY: u8 = 254;
 const MINUS_INFINITY: u8 = 255;
@@ -186,7 +186,7 @@ pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compres
         writer.push(entry.name);
         match as_integer(entry.score) {
             Some(number) => writer.push(Item::Int(number)),
-            // A listpack stores text that parses as an integer as an integer.
+            // If the score's text parses as an integer, the listpack stores it in integer form.
             None => writer.push(Item::of(general_17(entry.score).as_bytes())),
         }
     }

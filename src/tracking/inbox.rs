@@ -12,7 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{MESSAGE_BYTES, Messages};
 
-/// Bytes that may wait for a shard that is stalled. Beyond that, each of the clients gets one invalidation of all keys.
+/// The maximum bytes of invalidations that may be queued for a stalled shard. Above the limit, the queue is replaced by
+/// one invalidation of all keys per client.
 pub const INBOX_BYTES: usize = 4 * MESSAGE_BYTES;
 
 #[derive(Default)]

@@ -23,9 +23,9 @@ pub const MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 #[derive(Debug)]
 pub struct Text {
     bytes: Vec<u8>,
-    /// Distinguishes this text from the shard's other texts.
+    /// A serial number that distinguishes this payload from the other payloads created by the same shard.
     serial: u64,
-    /// The text names evicted keys.
+    /// Whether the payload names evicted keys.
     pub evicted: bool,
 }
 
@@ -55,11 +55,11 @@ pub enum Reason {
 /// Where an invalidation goes among the client's pending replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// Before all of them.
+    /// Before all pending replies.
     First,
     /// Right after the reply with this sequence number, or first if that reply has already been sent.
     After(u32),
-    /// After all of them.
+    /// After all pending replies.
     Last,
 }
 
@@ -69,7 +69,8 @@ pub struct Notice {
     pub socket: SocketId,
     pub reason: Reason,
     pub place: Place,
-    /// The range of its text; `None` for [`Value::Anything`]. A list's texts stay below [`MESSAGE_BYTES`].
+    /// The range of the message's payload in the buffer of its [`Messages`], or `None` for [`Value::Anything`]. The
+    /// buffer is limited by [`MESSAGE_BYTES`], so 32-bit offsets suffice.
     text: Option<Range<u32>>,
     evicted: bool,
 }
@@ -97,7 +98,8 @@ pub struct Messages {
     list: Vec<Notice>,
     /// The serial number and range of the text added last.
     last: Option<(u64, Range<u32>)>,
-    /// Set after an overflow: the clients that already have a [`Value::Anything`] message.
+    /// `Some` once the size limit has been exceeded. Holds the clients that already have a message that invalidates all
+    /// keys.
     overflowed: Option<HashSet<(SocketId, Reason)>>,
     /// The memory used for the names of evicted keys.
     uncounted: Uncounted,
@@ -129,8 +131,8 @@ impl Messages {
         };
         self.last = Some((text.serial, range.clone()));
         self.list.push(Notice { socket, reason, place, text: Some(range), evicted: text.evicted });
-        // Once the buffers hold evicted keys, all their growth is attributed to eviction, whichever message triggers
-        // it.
+        // Once the buffers hold names of evicted keys, all further growth of the buffers is attributed to eviction,
+        // even if another kind of message causes it.
         if text.evicted || !self.uncounted.is_empty() {
             self.uncounted.add_since(before);
         }
@@ -194,7 +196,7 @@ impl Messages {
     }
 }
 
-/// Creates one shard's texts and numbers them.
+/// Creates the invalidation payloads ([`Text`]) of one shard and gives each a serial number.
 #[derive(Debug, Default)]
 pub struct Texts {
     serial: u64,

@@ -20,14 +20,15 @@ use crate::base::memory::{self, Uncounted};
 #[derive(Clone, Copy, Debug)]
 struct Listener {
     tracker: Tracker,
-    /// The client's own changes are omitted.
+    /// Whether the client is not notified of its own changes (NOLOOP).
     noloop: bool,
 }
 
 #[derive(Debug, Default)]
 struct Prefix {
     listeners: Vec<Listener>,
-    /// The changed keys, each with the client that changed it last; `None` if it expired or was evicted.
+    /// The changed keys, each with the client that changed it last. The client is `None` if the key expired or was
+    /// evicted.
     keys: BTreeMap<Box<[u8]>, Option<Tracker>>,
     /// The memory used for the names of evicted keys.
     uncounted: Uncounted,
@@ -142,7 +143,8 @@ mod tests {
         let mut texts = Texts::default();
         prefixes.drain_changes(&mut texts, |tracker, text| {
             let words: Vec<&[u8]> = text.bytes().split(|byte| *byte == b'\n').collect();
-            // After the count, lengths and keys alternate, each with the rest of its line end.
+            // In the encoded array, a length line and a key line alternate after the count. Each item still ends with
+            // part of its line terminator.
             let keys = words[1..].chunks_exact(2).map(|pair| String::from_utf8_lossy(pair[1].trim_ascii_end()).into());
             notified.push((tracker.socket.index, keys.collect()));
         });
@@ -173,8 +175,8 @@ mod tests {
     }
 
     proptest! {
-        /// Compares with the definition: for each prefix, a client gets the matching keys, except with NOLOOP those
-        /// that it changed last.
+        /// Checks broadcasts against a simple model. For each prefix, a client receives all changed keys that match.
+        /// With NOLOOP, it does not receive keys that it was the last to change.
         #[test]
         fn broadcasts_match_a_naive_model(
             wants in prop::collection::btree_map(("[ab]{0,3}", 0u32..4), any::<bool>(), 0..12),

@@ -14,7 +14,7 @@ use hashbrown::HashMap;
 use super::Tracker;
 use super::settings::Interest;
 
-/// Clients in one [`RouteCache`]. A full cache starts afresh, which also drops the clients that are gone.
+/// The maximum number of clients in one [`RouteCache`]. A full cache is cleared, which also drops disconnected clients.
 const CACHED_CLIENTS: usize = 16 * 1024;
 
 /// Where a client's invalidations go, and which of them it wants.
@@ -54,7 +54,7 @@ impl Routes {
     }
 }
 
-/// The results of one shard's look-ups in [`Routes`], valid for one version of them.
+/// One shard's cache of look-ups in [`Routes`]. The cache is valid until the routes change.
 #[derive(Default)]
 pub struct RouteCache {
     version: u64,
@@ -67,7 +67,7 @@ impl RouteCache {
         if !routes.has_any.load(Ordering::Acquire) {
             return None;
         }
-        // Read the version before the look-up, so that no result is cached under a version newer than itself.
+        // Read the version before the route, so that an outdated route is never cached under a newer version.
         let version = routes.version.load(Ordering::Acquire);
         if version != self.version || self.by_client.len() >= CACHED_CLIENTS {
             *self = RouteCache { version, by_client: HashMap::new() };

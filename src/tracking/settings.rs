@@ -31,9 +31,10 @@ pub struct Redirect {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub mode: Mode,
-    /// The client is not notified of its own changes.
+    /// Whether the client is not notified of its own changes (NOLOOP).
     pub noloop: bool,
-    /// CLIENT CACHING applies to the next command or transaction. The flag survives a change of mode.
+    /// Whether CLIENT CACHING was sent for the next command or transaction. Changing the tracking mode does not reset
+    /// the flag.
     pub caching: bool,
     pub redirect: Option<Redirect>,
     /// The prefixes for [`Mode::Broadcast`]. The empty prefix matches all keys.
@@ -63,7 +64,7 @@ impl Settings {
         Interest { broadcast: self.mode == Mode::Broadcast, noloop: self.noloop }
     }
 
-    /// The route of `client`, which has these settings, if it redirects to another client.
+    /// Returns where the invalidations of `client` must be sent, if these settings redirect them to another client.
     pub fn route(&self, client: Tracker) -> Option<Route> {
         let target = self.redirect?.target.filter(|target| *target != client)?;
         Some(Route { target, interest: self.interest() })
@@ -79,7 +80,7 @@ impl Settings {
         }
     }
 
-    /// Whether a message was lost because its receiver is gone.
+    /// Returns whether the client redirects its invalidations to a client that is known to have disconnected.
     pub fn is_broken(&self) -> bool {
         self.redirect.is_some_and(|redirect| redirect.target.is_none())
     }

@@ -35,7 +35,7 @@ macro_rules! encodings {
 encodings! {
     Int = 0,
     Inline = 1,
-    /// A `Bytes`.
+    /// A string stored as a `Bytes`, which replies can share without copying.
     Shared = 2,
     /// A `BytesMut`, for a string that is growing.
     Growing = 3,
@@ -44,7 +44,8 @@ encodings! {
     PackedSet = 5,
     PackedZset = 6,
     PackedHash = 7,
-    /// A `Box<Object>`. This and the following encodings also identify the object's variant.
+    /// A list stored as a `Box<Object>`. This encoding and the following ones each correspond to one variant of
+    /// `Object`.
     List = 8,
     Set = 9,
     Zset = 10,

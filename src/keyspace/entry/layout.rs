@@ -9,7 +9,8 @@ use crate::types::Object;
 
 const HEADER_BYTES: usize = 8;
 const LENGTHS_AT: usize = 4;
-/// Sentinel key length: the real lengths are too large for this field and follow it.
+/// A special value of the key length field. It means that the lengths do not fit in the short header and are stored in
+/// two 32-bit fields after it.
 const WIDE: u32 = 0xff;
 const WIDE_HEADER_BYTES: usize = 16;
 const WIDE_LENGTHS_AT: usize = 8;
@@ -23,7 +24,7 @@ const ALIGN: usize = 8;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lengths {
     pub(super) key: usize,
-    /// 0 if the value is not inline.
+    /// The length of an inline value in bytes, or 0 if the value is not inline.
     pub(super) value: usize,
     pub(super) wide: bool,
 }
@@ -51,11 +52,14 @@ impl Lengths {
         self.header_bytes() + if has_expiry { EXPIRY_BYTES } else { 0 }
     }
 
+    /// Reads the lengths from the header of an entry's allocation.
+    ///
     /// # Safety
-    /// The block begins with a header.
+    /// `block` points to an initialised entry header.
     #[inline]
     pub(super) unsafe fn read(block: *const u8) -> Self {
-        // SAFETY: this field is aligned and always present, and it indicates whether the two wide fields follow.
+        // SAFETY: the 32-bit lengths field is aligned and always present. The two wide length fields are read only if
+        // it says that they exist.
         unsafe {
             let lengths = block.add(LENGTHS_AT).cast::<u32>().read();
             if lengths & WIDE != WIDE {
@@ -67,8 +71,10 @@ impl Lengths {
         }
     }
 
+    /// Writes the lengths into the header of an entry's allocation.
+    ///
     /// # Safety
-    /// The block has a header of this width.
+    /// `block` has room for a header of `self.header_bytes()` bytes.
     #[inline]
     pub(super) unsafe fn write(self, block: *mut u8) {
         // A truncated length would make the block be freed with the wrong size.
@@ -84,7 +90,7 @@ impl Lengths {
     }
 }
 
-/// Sizes and offsets of a block.
+/// The size of an entry's allocation, and the offsets of the key and the value in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) lengths: Lengths,

@@ -61,7 +61,8 @@ const CLOCK_MASK: u32 = (1 << 24) - 1;
 /// Bit offset of the snapshot mark. See [`Entry::mark`].
 const MARK_SHIFT: u32 = 29;
 const MARK_MASK: u32 = 3 << MARK_SHIFT;
-/// Set on an inline value that was modified in place. OBJECT ENCODING then reports `raw` regardless of length.
+/// Header flag that is set when an inline string is modified in place. OBJECT ENCODING then reports `raw` for any
+/// length.
 const CHANGED: u32 = 1 << 31;
 
 /// An owned entry; dropping it frees key and value, unless it is [lent](Entry::lend).
@@ -70,7 +71,7 @@ pub struct Entry {
     tagged: NonNull<u8>,
 }
 
-// SAFETY: an entry is the only owner of its block, and all it can hold (bytes, `Bytes`, `BytesMut`) is `Send`.
+// SAFETY: an entry is the only owner of its allocation, and every type of value that it can hold is `Send`.
 unsafe impl Send for Entry {}
 
 impl Entry {
@@ -101,8 +102,8 @@ impl Entry {
         let Some(block) = NonNull::new(block) else { alloc::handle_alloc_error(layout) };
         let bits = usize::from(tag) << ADDRESS_BITS | if expire_at_ms.is_some() { EXPIRY_BIT } else { 0 };
         let mut entry = Self { tagged: tag_pointer(block, bits) };
-        // SAFETY: the block has `shape`, computed from the lengths and the expiry written here; `write_value` completes
-        // it.
+        // SAFETY: the allocation has the size and offsets of `shape`, which was computed for this key, value and
+        // expiry. `write_value` initialises the rest of the allocation.
         unsafe {
             let block = entry.block();
             block.cast::<u32>().write(clock & CLOCK_MASK);
@@ -207,7 +208,8 @@ impl Entry {
         self.set_word(self.word() & !CLOCK_MASK | clock & CLOCK_MASK);
     }
 
-    /// Returns the snapshot mark, from 0 to 3. It is 0 for a new entry and survives changes to the value.
+    /// Returns the entry's snapshot mark (0 to 3), by which a running snapshot recognises entries to skip. A new entry
+    /// has mark 0, and changing the value keeps the mark.
     #[inline]
     pub fn mark(&self) -> u8 {
         ((self.word() & MARK_MASK) >> MARK_SHIFT) as u8
@@ -270,7 +272,8 @@ impl Entry {
         }
     }
 
-    /// Freezes a large growing string, without copying, so that it can be shared. Lending an entry requires this.
+    /// Converts a large `BytesMut` string to `Bytes` without copying, so that it can be shared. This must be done
+    /// before the entry is lent to another shard.
     pub fn share(&mut self) {
         if Encoding::of(self.word()) != Encoding::Growing || self.is_lent() {
             return;
@@ -281,14 +284,15 @@ impl Entry {
         }
     }
 
-    /// Replaces the value and expiry with those of a string. Reuses the block if the size class is unchanged.
+    /// Sets the entry to a string value with the given expiry. Reuses the allocation if its size class is unchanged.
     #[inline]
     pub fn assign(&mut self, value: NewStr<'_>, expire_at_ms: Option<u64>) {
         self.replace(StoredValue::of(value), expire_at_ms.is_some());
         self.write_expiry(expire_at_ms);
     }
 
-    /// Replaces the value and expiry with those of a collection. Reuses the block if the size class is unchanged.
+    /// Sets the entry to a collection value with the given expiry. Reuses the allocation if its size class is
+    /// unchanged.
     pub fn assign_collection(&mut self, value: NewCollection<'_>, expire_at_ms: Option<u64>) {
         self.replace(value.into(), expire_at_ms.is_some());
         self.write_expiry(expire_at_ms);
@@ -308,7 +312,7 @@ impl Entry {
         if Encoding::of(word) == Encoding::Inline && self.lengths().value >= min_length {
             self.set_word(word | CHANGED);
             let shape = self.shape();
-            // SAFETY: the inline value ends the block; `&mut self` makes the slice exclusive.
+            // SAFETY: the inline value extends to the end of the allocation, and `&mut self` makes the slice exclusive.
             return unsafe {
                 std::slice::from_raw_parts_mut(self.block().add(shape.value_at), shape.size - shape.value_at)
             };
@@ -484,8 +488,8 @@ impl Entry {
             return self.reallocate_wide(value, with_expiry);
         };
         let new = Shape::new(lengths, with_expiry, value.encoding());
-        // SAFETY: the old value is dropped once. The block fits the larger shape while the key moves, and has the new
-        // shape when the header is written.
+        // SAFETY: the old value is dropped once. While the key is moved, the allocation is large enough for both the
+        // old and the new layout. It has the new size when the header is written.
         unsafe {
             self.drop_owned(old);
             if new.size > old.size {
@@ -518,8 +522,8 @@ impl Entry {
         self.assert_not_lent();
         let old = self.shape();
         let new = Shape::new(old.lengths, !self.has_expiry(), Encoding::of(self.word()));
-        // SAFETY: the block fits the larger shape while the data after the header moves. Flipping the expiry bit then
-        // makes the pointer match the block.
+        // SAFETY: while the key and value are moved, the allocation is large enough for both the old and the new
+        // layout. Flipping the pointer's expiry bit afterwards makes the pointer describe the new layout.
         unsafe {
             if new.size > old.size {
                 self.resize_block(old.size, new.size);
@@ -543,8 +547,10 @@ impl Entry {
         self.tagged = tagged;
     }
 
+    /// Reallocates the entry from `old` to `new` bytes.
+    ///
     /// # Safety
-    /// `old` is the block's current size, and the caller must update the header to match `new`.
+    /// `old` is the current size of the allocation, and the caller must update the header to match `new`.
     #[inline]
     unsafe fn resize_block(&mut self, old: usize, new: usize) {
         if old == new {
@@ -583,8 +589,10 @@ impl Entry {
         }
     }
 
+    /// Drops any memory that the value owns outside the entry's allocation.
+    ///
     /// # Safety
-    /// `shape` is the current shape. The caller must then overwrite the value or free the block.
+    /// `shape` is the entry's current layout. The caller must then overwrite the value or free the allocation.
     #[inline]
     unsafe fn drop_owned(&mut self, shape: Shape) {
         // SAFETY: drops the type that the encoding specifies, exactly once.

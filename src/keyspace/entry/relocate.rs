@@ -12,8 +12,11 @@ use crate::base::memory::{DefragStats, is_sparse};
 use crate::types::Object;
 
 impl Entry {
-    /// Reallocates the parts of the entry and its value that are on sparse pages. Shared memory is not moved. A large
-    /// collection takes several calls: pass 0 as `position` to start, then the returned cursor, until that is 0.
+    /// Reallocates the parts of the entry and its value that are on sparsely used allocator pages. Shared memory is not
+    /// moved.
+    ///
+    /// A large collection takes several calls. Pass 0 as `position` in the first call, and the returned cursor in each
+    /// later call. A result of 0 means that the entry is finished.
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         moves.seen += 1;
         if self.is_lent() {

@@ -213,7 +213,8 @@ impl Policy {
         (now + CLOCK_SECONDS - u64::from(clock)) % CLOCK_SECONDS * 1000
     }
 
-    /// Returns whether the entry's clock or expiry is unchanged since it was sampled.
+    /// Returns whether the entry's access clock (or its expiry, under `volatile-ttl`) is unchanged since it was sampled
+    /// as `candidate`.
     fn is_candidate_current(&self, candidate: &Candidate, entry: &Entry, now_ms: u64) -> bool {
         match self.kind.order() {
             Order::Idle | Order::Frequency => entry.clock() == candidate.clock,
@@ -319,7 +320,7 @@ impl Keyspace {
         Some(Evicted { db, bytes: entry.heap_bytes(), entry })
     }
 
-    /// Picks a random key in scope, visiting the databases round-robin.
+    /// Picks a random key among those that the policy may evict, visiting the databases round-robin.
     fn pick_any(&mut self, scope: Scope, is_unlocked: &impl Fn(KeyHash) -> bool) -> Option<(usize, EntryPlace)> {
         for _ in 0..self.tables.len() {
             let db = self.sampler.next_db % self.tables.len();
@@ -367,7 +368,7 @@ impl Keyspace {
         let wanted = policy.samples.max(1).min(scope.size(table));
         let per_segment = if table.segments() == 1 { wanted } else { SAMPLES_PER_SEGMENT };
         let mut sampled = 0;
-        // Each segment in scope yields at least one sample, so the loop terminates.
+        // Each picked segment has at least one evictable key to sample, so the loop terminates.
         while sampled < wanted {
             let Some(number) = pick_segment(table, &mut self.rng, scope) else { return };
             let segment = table.segment(number);
@@ -386,7 +387,7 @@ impl Keyspace {
     }
 }
 
-/// Picks a segment with at least one key in scope.
+/// Picks a random segment with at least one key that the policy may evict.
 fn pick_segment(table: &Table, rng: &mut Rng, scope: Scope) -> Option<u32> {
     match table.pick_segment(rng) {
         Some(number) if scope.has(table.segment(number)) => Some(number),
@@ -395,7 +396,7 @@ fn pick_segment(table: &Table, rng: &mut Rng, scope: Scope) -> Option<u32> {
     }
 }
 
-/// Iterates over the buckets in scope, starting at a random one and wrapping around.
+/// Iterates over the indexes of a segment's evictable entries, starting at a random index and wrapping around.
 fn sample<'a>(segment: &'a Segment, rng: &mut Rng, scope: Scope) -> impl Iterator<Item = usize> + 'a {
     let buckets = segment.len();
     let start = rng.below(buckets);

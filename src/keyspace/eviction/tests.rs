@@ -55,7 +55,7 @@ fn idle_keys_are_evicted_first() {
     let gone = evict(&mut space, &policy(kind), 1000, 4_000_000);
     let old = gone.iter().filter(|n| **n < 1500).count();
     assert!(old > 900, "{old} of 1000");
-    // A purely random choice would often pick keys this recent.
+    // Random eviction would often pick these recently used keys, but LRU rarely does.
     assert!(gone.iter().filter(|n| **n > 3000).count() < 10);
 }
 

@@ -19,7 +19,7 @@ use crate::slots::SLOTS;
 /// Where a walk resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// A cursor within this shard. Never 0.
+    /// The position in this shard at which the scan continues. It is never 0.
     At(u64),
     /// This shard's part of the requested range is complete.
     End,
@@ -36,8 +36,8 @@ pub struct ScannedKey<'a> {
 /// Number of empty segments that a call may skip, per requested entry, before it returns.
 const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
 
-/// Width of a client's cursor: the slot and 32 bits of the hash. Clients store cursors in doubles, which are exact
-/// below 2^53, and Lua and PHP print doubles with 14 digits, which are exact below 2^46.
+/// Number of bits in a SCAN cursor: 14 for the slot and 32 from the hash. Some clients store cursors in doubles, and
+/// Lua and PHP print doubles with only 14 digits. Numbers below 2^46 survive both.
 const CURSOR_BITS: u32 = 46;
 const DROPPED_BITS: u32 = u64::BITS - CURSOR_BITS;
 
@@ -92,8 +92,8 @@ impl Keyspace {
             }
             for group in sorted.chunk_by(|a, b| cursor_of(a.0) == cursor_of(b.0)) {
                 let start = position_of(cursor_of(group[0].0));
-                // Keys that share a client cursor are returned together. If such a group began in an earlier segment,
-                // it is already partly visited, so the walk cannot stop at its start.
+                // Keys that map to the same SCAN cursor must be returned in one call. If a group of such keys began in
+                // an earlier segment, some of them were already returned, so the scan cannot stop before this group.
                 if left == 0 && start >= from {
                     return Next::At(start);
                 }

@@ -46,7 +46,7 @@ pub const BACKLOG_BYTES: usize = 4 << 20;
 /// Number of distinct non-zero mark values.
 const MARKS: u64 = 3;
 
-/// Cost of visiting a segment, charged against the byte budget.
+/// The number of bytes that visiting one segment counts against the byte budget of a snapshot step.
 const SEGMENT_BYTES: usize = 256;
 
 /// A table's progress in the running snapshot.
@@ -54,7 +54,7 @@ const SEGMENT_BYTES: usize = 256;
 pub(super) struct SnapshotProgress {
     /// Segments with a lower version have yet to be written.
     pub epoch: u64,
-    /// The table's database number at the cut.
+    /// The table's database number when the snapshot started.
     db: u32,
     /// The position at which the walk resumes.
     at: u64,
@@ -77,7 +77,7 @@ pub struct SnapshotChunk {
 pub struct SnapshotStats {
     /// Segments that the walk has written.
     pub walked_segments: u64,
-    /// Keys written ahead of the walk because they were about to change.
+    /// Keys that were written before the background scan reached them, because they were about to change.
     pub forced_keys: u64,
     pub keys: u64,
     pub bytes: u64,
@@ -94,15 +94,16 @@ pub enum Walk {
 #[derive(Debug)]
 pub(super) struct Snapshot {
     writer: RecordWriter,
-    /// The mark value for entries, or `None` if this snapshot uses no marks.
+    /// The value with which this snapshot marks entries that its scan must skip, or `None` if it uses no marks.
     mark: Option<u8>,
-    /// Whether the walk had to leave its mark on some entry, because the entry was lent to another shard.
+    /// Whether the scan could not clear the mark of some entry, because that entry was lent to another shard.
     leaves_marks: bool,
-    /// Tables flushed since the cut, each with its own progress.
+    /// Tables that were flushed after the snapshot started and that it still has to write.
     detached: Vec<Table>,
     open: Vec<SnapshotChunk>,
     closed: VecDeque<SnapshotChunk>,
-    /// Large values still to be written, as of the cut. The first may be partly written.
+    /// Large values that still have to be written, as they were when the snapshot started. The first may be partly
+    /// written.
     large: VecDeque<LargeValue>,
     /// Completed chunks of large values.
     closed_large: VecDeque<SnapshotChunk>,
@@ -183,8 +184,8 @@ impl Snapshot {
         }
     }
 
-    /// Writes the unwritten entries of a segment and clears their marks. `slots` contains all of its keys. Returns the
-    /// bytes written.
+    /// Writes the entries of a segment that the snapshot has not written yet, and clears the segment's marks. All keys
+    /// of the segment are in the range `slots`. Returns the number of bytes written.
     fn write_segment(&mut self, db: u32, slots: RangeInclusive<u16>, segment: &mut Segment) -> usize {
         let before = self.queued_bytes;
         let mut chunk = self.take_open(db);
@@ -355,9 +356,9 @@ impl SnapshotChunk {
 }
 
 impl Keyspace {
-    /// Starts a snapshot with the current moment as its cut. The cost is independent of the number of keys. No entry
-    /// may be checked out for writing, and no other snapshot may be running. `pieces` selects how large values are
-    /// written.
+    /// Starts a snapshot of the keyspace as it is at this moment. The cost is independent of the number of keys. No
+    /// entry may be checked out for writing, and no other snapshot may be running. `pieces` selects how large values
+    /// are written.
     pub fn begin_snapshot(&mut self, compression: Compression, pieces: SplitMode, policy: &Policy, now_ms: u64) {
         debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
         debug_assert!(self.checked_out.iter().all(|away| *away == 0), "keys are checked out at the cut");
@@ -436,13 +437,15 @@ impl Keyspace {
         Garbage::new(snapshot.detached)
     }
 
-    /// Disables marks until a complete snapshot has cleared them, because entries may carry stale marks of any value.
+    /// Stops snapshots from marking entries until one complete snapshot has cleared all old marks. Needed when entries
+    /// may carry stale marks of any value.
     pub(super) fn distrust_marks(&mut self) {
         self.stale_marks.get_or_insert(self.epoch);
         self.epoch += MARKS;
     }
 
-    /// Must be called before the entry at `place` is modified in any way.
+    /// Lets a running snapshot write the entry at `place` first. Must be called before the entry is modified in any
+    /// way.
     #[inline]
     pub(super) fn before_change(&mut self, db: usize, place: EntryPlace) {
         if self.snapshot.is_some() {
@@ -450,7 +453,7 @@ impl Keyspace {
         }
     }
 
-    /// Must be called before an entry is inserted under this hash.
+    /// Keeps a new entry out of a running snapshot. Must be called before the entry is inserted.
     #[inline]
     pub(super) fn before_insert(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
         if self.snapshot.is_some() {
@@ -492,8 +495,8 @@ impl Keyspace {
         }
     }
 
-    /// Retires a flushed table. A snapshot that has not finished writing the table keeps it. Otherwise it is returned
-    /// as garbage.
+    /// Disposes of a flushed table. If a running snapshot still has to write the table, the snapshot takes it over.
+    /// Otherwise the table is returned for the caller to free.
     pub(super) fn retire_table(&mut self, table: Table) -> Garbage {
         match &mut self.snapshot {
             Some(snapshot) if table.cut.is_some() => {

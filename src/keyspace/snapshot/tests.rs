@@ -69,7 +69,7 @@ struct World {
     rng: Rng,
     away: Vec<(usize, Vec<u8>, bool)>,
     lent: Vec<(usize, Vec<u8>)>,
-    /// The contents at the cut, and the contents that the snapshot has produced so far.
+    /// The keyspace's contents when the snapshot started, and the contents that the snapshot has produced so far.
     cut: Option<(Contents, Contents)>,
     complete: usize,
     forced: u64,
@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// Runs a random operation that needs all locks.
+    /// Runs a random operation that affects a whole database and therefore needs all key locks.
     fn whole(&mut self, db: usize) {
         self.check_in_all();
         match self.rng.below(6) {

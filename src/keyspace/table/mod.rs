@@ -27,7 +27,8 @@ use super::{NewCollection, NewStr};
 use crate::slots::SLOTS;
 use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN};
 
-/// Random picks attempted before falling back to a walk. A pick can fail on a sparse segment or chunk.
+/// Maximum attempts to pick a segment or entry at random before falling back to a sequential search. An attempt can
+/// fail if it hits a sparsely filled segment or arena chunk.
 const MAX_RANDOM_PICKS: usize = 100;
 
 /// The location of an entry, valid until the next insertion or removal.
@@ -45,7 +46,8 @@ pub(super) struct Table {
     volatile: usize,
     expiry_sum_ms: u128,
     segment_table_bytes: usize,
-    /// Number of entries with an expiry per arena chunk, for finding rare ones without visiting every segment.
+    /// For each chunk of the segment arena, the number of entries with an expiry. If few keys have an expiry, this
+    /// finds them without visiting every segment.
     volatile_in_chunk: Vec<u32>,
     pub(super) next_due_ms: u64,
     /// The index of hashes with expiring fields.
@@ -253,7 +255,7 @@ impl Table {
     #[cold]
     fn split(&mut self, hasher: &Hasher, position: u64, number: u32) -> u32 {
         let free = self.segments.get(number).free_bits();
-        // Only the part of the segment within the shard's range counts.
+        // Choose the split bit from only those positions of the segment that are within the shard's range.
         let bit = (self.clamp_position(position & !free) ^ self.clamp_position(position | free)).leading_zeros() as u8;
         let segment = self.segments.get_mut(number);
         let before = segment.table_bytes();
@@ -292,8 +294,9 @@ impl Table {
         segment.shrink();
         self.segment_table_bytes = self.segment_table_bytes - before + segment.table_bytes();
         let len = segment.len();
-        // If two neighbours can merge, one of them has at most half of the limit, so only small segments check. They
-        // check at every fourth length, because reading the neighbour costs a cache miss.
+        // Only a small segment tries to merge: if two neighbours fit in `MAX_MERGED_LEN`, one of them holds at most
+        // half of that. It tries only when its length is a multiple of 4, because reading the neighbour costs a cache
+        // miss.
         if len <= MAX_MERGED_LEN / 2 && len.is_multiple_of(4) {
             self.merge_around(position);
         }
@@ -391,8 +394,8 @@ impl Table {
         segment.earliest_ms
     }
 
-    /// Picks a non-empty segment with probability proportional to its length, so that a random entry of it is a uniform
-    /// pick. Returns `None` if all attempts fail.
+    /// Picks a non-empty segment with a probability proportional to its length, so that choosing a random entry within
+    /// it gives every entry of the table the same chance. Returns `None` if all attempts fail.
     pub(super) fn pick_segment(&self, rng: &mut Rng) -> Option<u32> {
         for _ in 0..MAX_RANDOM_PICKS {
             let Some(number) = self.segments.pick(rng.next_u64()) else { continue };
@@ -470,8 +473,8 @@ impl Table {
     }
 }
 
-/// Returns the first and last position of a slot range. An empty range maps to an adjacent slot, because a table always
-/// covers at least one.
+/// Returns the first and last position of a slot range. An empty range is treated as one adjacent slot, because a table
+/// always covers at least one slot.
 fn positions(slots: &Range<u16>) -> (u64, u64) {
     let first = slots.start.min(SLOTS - 1);
     (first_position(first), first_position(first.max(slots.end.saturating_sub(1))) | (first_position(1) - 1))

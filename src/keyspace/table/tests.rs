@@ -109,7 +109,8 @@ enum Step {
     /// Adds a range of numbered keys. `Remove` deletes such a range.
     Add(usize, usize),
     Remove(usize, usize),
-    /// Gives the second shard all slots from this one onwards, except the pinned ones.
+    /// Moves this slot and all higher slots to the second shard, except the listed slots, which are pinned to a given
+    /// shard.
     Move(u16, Vec<(u16, usize)>),
 }
 
@@ -124,7 +125,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..30)
 }
 
-/// Every third key is in one slot.
+/// Returns the name of key number `n`. Every third key belongs to the same slot.
 fn name(n: usize) -> String {
     if n.is_multiple_of(3) { format!("{{tag}}{n}") } else { format!("key:{n}") }
 }
@@ -268,8 +269,9 @@ fn rare_expiries_are_found() {
     assert_eq!(table.find_volatile_segment(&mut Rng::new(1)), None);
 }
 
-/// Measures the overhead per key and the slowest insertion. Resident memory is meaningful only in the first line,
-/// because later runs reuse memory. Run with `cargo test --release --lib million -- --ignored --nocapture`.
+/// Measures the memory overhead per key and the slowest insertion. Only the first line of output shows meaningful
+/// resident memory, because later cases reuse freed memory. Run with `cargo test --release --lib million -- --ignored
+/// --nocapture`.
 #[test]
 #[ignore = "a measurement: two million keys"]
 fn million_keys() {

@@ -30,8 +30,8 @@ impl Table {
         self.segments() * self.transfers_per_segment()
     }
 
-    /// Returns the average transfers per segment. Searching a segment for expiring fields takes about as long as moving
-    /// it.
+    /// Returns the average cost of moving one segment to another table, in transfers. Searching a segment for hashes
+    /// with expiring fields takes about as long as moving the segment.
     fn transfers_per_segment(&self) -> usize {
         1 + self.field_expiries.len().div_ceil(self.segments())
     }
@@ -49,8 +49,8 @@ impl Table {
         count
     }
 
-    /// Estimates, within a factor of two, the transfers for a slot that fills many segments. Hashes are uniform, so all
-    /// its segments are about as deep as the first.
+    /// Estimates, within a factor of two, the cost in transfers of moving a slot that fills many segments. Hashes are
+    /// uniform, so the depth of the slot's first segment indicates how many segments the slot has.
     pub(crate) fn estimate_transfers(&self, slot: u16) -> usize {
         let depth = self.segment(self.directory.find(first_position(slot))).depth;
         self.transfers_per_segment() << u32::from(depth).saturating_sub(SLOT_BITS).min(u32::BITS)
@@ -135,7 +135,8 @@ impl Table {
     /// Replaces a segment and updates the table's counts. Returns the old segment.
     fn replace_segment(&mut self, number: u32, mut new: Segment) -> Segment {
         let old = std::mem::take(self.segments.get_mut(number));
-        // Snapshot epochs are per shard, so the incoming version is meaningless here.
+        // Each shard counts its own snapshot epochs, so the version of a segment from another shard is meaningless
+        // here.
         (new.depth, new.version) = (old.depth, old.version);
         self.len = self.len - old.len() + new.len();
         self.segment_table_bytes = self.segment_table_bytes - old.table_bytes() + new.table_bytes();
@@ -202,7 +203,8 @@ impl Table {
         }
     }
 
-    /// Adds the largest empty segment that the alignment of `border` allows, next to that border. Returns its far end.
+    /// Adds an empty segment next to the position `border`, as large as the alignment of `border` allows. Returns the
+    /// position at the segment's other end, which the `end` closure computes.
     fn cover(&mut self, border: u64, end: impl Fn(u64, u64) -> u64) -> u64 {
         let depth = (u64::BITS - border.trailing_zeros()) as u8;
         let number = self.segments.insert(Segment::of_depth(depth));

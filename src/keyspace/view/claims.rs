@@ -53,8 +53,8 @@ impl KeyView<'_> {
         }
     }
 
-    /// Returns the place at which the entry may be modified. If the entry is lent, that is a throwaway copy in the
-    /// scratch keyspace.
+    /// Returns the location of an entry that the command may modify. This is `place`, unless the entry is lent to
+    /// another shard. In that case it is the location of a throwaway copy in the scratch keyspace.
     #[inline]
     pub(super) fn place_for_write(&mut self, key: &[u8], place: EntryPlace) -> EntryPlace {
         if self.table().entry(place).is_lent() { self.copy_to_scratch(key, place) } else { place }

@@ -29,7 +29,7 @@ impl KeyView<'_> {
         let space = match (self.home_of(hash), &self.borrowed) {
             (Home::Here, _) => &*self.space,
             (Home::Borrowed, Some(borrowed)) => borrowed,
-            // After a stray access the command replies with an error, so the result does not matter.
+            // A command that accesses an undeclared key replies with an error, so the result does not matter.
             (Home::Borrowed | Home::Strays, _) => return None,
         };
         let table = &space.tables[self.db];
@@ -70,8 +70,10 @@ impl KeyView<'_> {
     }
 
     /// Removes expired hash fields or set members at `key`, if the expiry mode allows, and deletes the key if it
-    /// becomes empty. Call this before any other access to the value. The work is bounded, so expired fields may
-    /// remain, but none that are in `named`.
+    /// becomes empty. Call this before any other access to the value.
+    ///
+    /// The work per call is bounded, so some expired fields may remain. Expired fields listed in `named` are always
+    /// removed.
     #[inline]
     pub fn expire_fields<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
         // Check both tables that could hold the key, which avoids hashing it.
@@ -89,14 +91,14 @@ impl KeyView<'_> {
         self.space().expire_fields(db, place, hash, now_ms, MAX_LAZY_EXPIRED_FIELDS, named);
     }
 
-    /// Returns the time to compare field expiries with: fields that expire earlier are invisible. It is 0 for commands
-    /// from a primary, which deletes fields explicitly.
+    /// Returns the current time for checking field expiry: fields that expire before this time are invisible. Returns 0
+    /// for commands from a primary, because the primary deletes expired fields explicitly.
     pub fn fields_now_ms(&self) -> u64 {
         if self.space.expiry_mode == ExpiryMode::Ignored { 0 } else { self.now_ms }
     }
 
-    /// Updates the index after the earliest expiry in a full hash or set has changed. [`Self::set_packed`] does this
-    /// itself.
+    /// Updates the index of field expiries after the earliest expiry in an unpacked hash or set has changed. For packed
+    /// values, [`Self::set_packed`] updates the index.
     pub fn field_expiry_changed(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
         let hash = self.hash(key);
         self.table().field_expiries.note(hash, before, after);

@@ -15,7 +15,8 @@ use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueRef, WrongType};
 
-/// A cache of the last key's hash. It stores all of the key's bytes in four words, so a match is exact.
+/// Caches the hash of the most recently used key. The whole key is stored in four 64-bit words, so there are no false
+/// matches.
 #[derive(Clone, Copy)]
 struct RecentKey {
     length: usize,
@@ -54,7 +55,8 @@ pub struct KeyView<'a> {
     borrowed: Option<&'a mut Keyspace>,
     /// The keyspace that holds the most recently accessed key.
     home: Home,
-    /// Whether a key may be outside `space` even if this shard owns its slot.
+    /// Whether every access must look up which keyspace holds the key. Set if the view has borrowed keys or a key was
+    /// redirected to the scratch keyspace.
     is_mixed: bool,
     policy: &'a Policy,
     now_ms: u64,
@@ -96,13 +98,16 @@ impl KeyView<'_> {
         self.now_ms
     }
 
-    /// Returns whether setting this expiry must delete the key immediately. Always false for commands from a primary:
-    /// however late they are applied, a later one may extend the expiry, and the primary sends deletions explicitly.
+    /// Returns whether setting the expiry `at_ms` must delete the key immediately.
+    ///
+    /// Always false for commands from a primary, even if they are applied late. A later command may extend the expiry,
+    /// and the primary sends deletions explicitly.
     pub fn is_past(&self, at_ms: u64) -> bool {
         at_ms <= self.now_ms && self.space.expiry_mode != ExpiryMode::Ignored
     }
 
-    /// Returns whether commands come from a primary. It has validated them, so they may use forms that clients may not.
+    /// Returns whether the commands come from a primary. The primary has validated them, so they may use syntax that is
+    /// refused from clients.
     pub fn is_from_primary(&self) -> bool {
         self.space.expiry_mode == ExpiryMode::Ignored
     }
@@ -217,7 +222,8 @@ impl KeyView<'_> {
         self.space().changes.note(db, hash, key, ChangeKind::Modified);
     }
 
-    /// Returns whether changes may have a listener. Always true with borrowed keys, since only their owners know.
+    /// Returns whether key changes need to be recorded. Always true if the view has borrowed keys, because only the
+    /// owning shards know whether those keys are watched.
     #[inline]
     pub fn is_watched(&self) -> bool {
         self.borrowed.is_some() || self.space.changes.is_recording()
@@ -413,8 +419,8 @@ impl KeyView<'_> {
         Ok(table.entry_mut(place).bytes_mut(min_len))
     }
 
-    /// Returns whether a read-only command may modify the string at `key`. It may not if another shard is also reading
-    /// the key, on a replica, or while clients are paused.
+    /// Returns whether a read-only command may modify the string at `key`. Returns false on a replica, while clients
+    /// are paused, and while another shard is reading the key.
     pub fn may_modify_on_read(&mut self, key: &[u8]) -> bool {
         self.space.expiry_mode != ExpiryMode::Hidden
             && self.lookup(key).is_some_and(|place| !self.table().entry(place).is_lent())
@@ -443,8 +449,8 @@ impl KeyView<'_> {
         true
     }
 
-    /// Removes the key, and returns whether it was stored. An expired key counts as stored, and its expiry is not
-    /// reported.
+    /// Removes the key, and returns whether the table contained it. An expired key counts as contained, and no expiry
+    /// event is recorded for it.
     pub fn discard(&mut self, key: &[u8]) -> bool {
         let hash = self.hash(key);
         let Some(place) = self.table().find(hash, key) else { return false };

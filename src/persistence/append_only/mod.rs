@@ -62,7 +62,8 @@ pub struct AppendOnly<S: Storage> {
     increments: Vec<Piece>,
     /// The last increment, once it is open for appending.
     tail: Option<Tail<S::File>>,
-    /// The number of the first increment after the base that is being written.
+    /// The sequence number of the first incremental file that follows the new base file, while that base is being
+    /// written.
     first_after_new_base: Option<u64>,
     next_base: u64,
     next_increment: u64,
@@ -118,8 +119,8 @@ impl<S: Storage> AppendOnly<S> {
     /// Opens the existing files for loading and appending. `storage` is the node's `dir`, `dir_name` is
     /// `appenddirname`, and `file_name` is the name prefix (`appendfilename`).
     ///
-    /// Returns `None` if there is neither a manifest nor a Redis 6 single file. A single file is adopted as the base,
-    /// as in Redis 7. Files that the manifest does not list are removed.
+    /// Returns `None` if there is neither a manifest nor an append-only file in Redis 6's single-file format. As in
+    /// Redis 7, such a single file becomes the base. Files that the manifest does not list are removed.
     pub fn open(storage: S, dir_name: &str, file_name: &str) -> Result<Option<Self>, Error> {
         let mut files = AppendOnly::new(storage, dir_name, file_name);
         let Some(manifest) = files.find()? else {
@@ -142,8 +143,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(Some(files))
     }
 
-    /// Creates an append-only file from `base` (RDB data) and an increment that starts with `head`. It is durable on
-    /// return; until then the previous files remain valid.
+    /// Creates an append-only file from `base` (RDB data) and an incremental file that starts with `head`. The new
+    /// files are durable when this returns. Until then, the previous files remain valid.
     pub fn create(storage: S, dir_name: &str, file_name: &str, base: &[u8], head: &[u8]) -> Result<Self, Error> {
         let mut files = AppendOnly::begin(storage, dir_name, file_name, head)?;
         files.create_base(base).map_err(|error| files.error(error))?;
@@ -213,7 +214,7 @@ impl<S: Storage> AppendOnly<S> {
         };
         let name = self.names.within(&last.entry.name);
         let opened = self.storage.open(&name).and_then(|mut file| {
-            // The previous process may not have synced it.
+            // The previous process may not have synced the file.
             self.storage.sync(&mut file)?;
             Ok(file)
         });
@@ -292,10 +293,10 @@ impl<S: Storage> AppendOnly<S> {
         self.tail.as_ref().is_none_or(|tail| tail.state == State::Sound)
     }
 
-    /// Repairs the file after an error so that appends can resume. Retry it if it fails.
+    /// Repairs the file after an error so that appends can resume. The caller may retry if the repair fails.
     ///
-    /// Returns how many successfully appended bytes were discarded, which the caller must append again: none after a
-    /// failed append, and all since the last successful sync after a failed sync.
+    /// Returns the number of successfully appended bytes that were discarded, which the caller must append again. After
+    /// a failed append, this is 0. After a failed sync, it is everything since the last successful sync.
     pub fn roll_back(&mut self) -> io::Result<u64> {
         let (Some(tail), Some(piece)) = (&mut self.tail, self.increments.last_mut()) else { return Ok(0) };
         let len = match tail.state {
@@ -315,8 +316,9 @@ impl<S: Storage> AppendOnly<S> {
         Ok(taken_back)
     }
 
-    /// Syncs the current increment and starts a new one with `head`, to follow a base that is about to be written.
-    /// After an error the old increment continues, following a [`Self::roll_back`].
+    /// Syncs the current incremental file and starts a new one that begins with `head`. The new file will follow the
+    /// base that is about to be written. After an error, call [`Self::roll_back`] to continue appending to the old
+    /// file.
     pub fn begin_increment(&mut self, head: &[u8]) -> io::Result<()> {
         // Only the last part may have a torn tail.
         self.sync()?;
@@ -338,7 +340,7 @@ impl<S: Storage> AppendOnly<S> {
         self.next_increment += 1;
         self.tail = Some(Tail { file, synced: len, state: State::Sound });
         self.generation += 1;
-        // On failure, the next sync retries this and reports any error.
+        // If syncing the manifest fails here, the next sync of the file retries it and reports any error.
         let _ = self.sync_manifest();
         Ok(())
     }
@@ -401,8 +403,8 @@ impl<S: Storage> AppendOnly<S> {
         self.base.iter().chain(&self.increments).map(|piece| piece.len).sum()
     }
 
-    /// [`Self::size`] when the last base was finished, or of the base that was found at the start: INFO's
-    /// `aof_base_size`.
+    /// Returns INFO's `aof_base_size`. This is the total size of all parts when the last rewrite finished or, before
+    /// any rewrite, the size of the base file found at start-up.
     pub fn base_size(&self) -> u64 {
         self.base_size
     }
@@ -429,7 +431,8 @@ impl<S: Storage> AppendOnly<S> {
     fn read_manifest(&self) -> Result<Option<Manifest>, Error> {
         let name = self.names.manifest();
         match self.storage.read(&name, MAX_MANIFEST_BYTES) {
-            // Files listed after the size limit would be removed as leftovers.
+            // Refuse a manifest that reaches the size limit. The files listed in its unread part would be removed as
+            // leftovers.
             Ok(text) if text.len() as u64 == MAX_MANIFEST_BYTES => {
                 Err(Error::io(self.storage.path(&name), io::ErrorKind::FileTooLarge.into()))
             }
@@ -442,8 +445,9 @@ impl<S: Storage> AppendOnly<S> {
         }
     }
 
-    /// Reads the manifest. A lone Redis 6 single file gets a manifest and is moved into the folder. The manifest is
-    /// written first, so that an interrupted upgrade can be detected.
+    /// Reads the manifest. If there is only an append-only file in Redis 6's single-file format, creates a manifest for
+    /// that file and moves the file into the folder. The manifest is written first, so that an interrupted upgrade can
+    /// be detected.
     fn find(&mut self) -> Result<Option<Manifest>, Error> {
         let single = self.names.file.clone();
         let inside = self.names.within(&single);
@@ -490,7 +494,8 @@ impl<S: Storage> AppendOnly<S> {
         }
     }
 
-    /// Fails if parts exist without a manifest, unless they were still being created.
+    /// Fails if base or incremental files exist without a manifest, unless the marker file shows that their creation
+    /// was interrupted.
     fn refuse_orphans(&self) -> Result<(), Error> {
         let names = self.storage.list(&self.names.folder).map_err(|error| self.error(error))?;
         let begun = self.names.creation_marker();
@@ -541,8 +546,9 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Renames increments that are newer than those in the manifest, to preserve them. A crash can leave such a file,
-    /// but so can a manifest that lost its last line, and then the file is the only copy of its writes.
+    /// Preserves incremental files that are newer than those in the manifest, by renaming them. Such a file may be a
+    /// harmless leftover of a crash. But if the manifest has lost its last line, the file is the only copy of its
+    /// writes.
     fn keep_unlisted(&self, history: &[Entry]) -> io::Result<()> {
         const SUFFIX: &str = "unlisted";
         let names = self.storage.list(&self.names.folder)?;
@@ -550,7 +556,7 @@ impl<S: Storage> AppendOnly<S> {
             self.names.within(name) == self.names.new_base() || *name == self.names.base(self.next_base)
         };
         if names.iter().any(is_unfinished_base) {
-            return Ok(()); // They follow that base, and are useless without it.
+            return Ok(()); // The unlisted increments are useless without the unfinished base.
         }
         let listed = || self.increments.iter().map(|piece| &piece.entry).chain(history);
         for name in names.iter().filter(|name| self.names.increment_number(name) >= Some(self.next_increment)) {
@@ -569,8 +575,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Removes our files that the manifest does not list, and the files in its `history`. The manifest is durable, so
-    /// they are not needed. A file that cannot be removed is retried next time.
+    /// Removes base, incremental and temporary files that the manifest does not list, and the files in `history`. The
+    /// manifest is durable, so these files are not needed. A failed removal is retried on the next call.
     fn remove_leftovers(&self, history: &[Entry]) {
         if let Err(error) = self.try_remove_leftovers(history) {
             let folder = self.storage.path(&self.names.folder);
@@ -594,7 +600,8 @@ impl<S: Storage> AppendOnly<S> {
             }
         }
         if was_begun {
-            // The marker goes last, because without it the other files would look like user data.
+            // Remove the creation marker last, because without the marker any remaining files would look like user
+            // data.
             self.storage.sync_folder(&self.names.folder)?;
             self.storage.remove(&begun)?;
         }

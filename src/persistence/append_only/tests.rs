@@ -32,9 +32,9 @@ struct History {
     made: usize,
     /// The number of records that must survive.
     synced: usize,
-    /// The files must exist after a restart.
+    /// Whether the files must exist after a restart.
     exists: bool,
-    /// The current append-only file has its base.
+    /// Whether the current append-only file has a complete base file.
     has_base: bool,
     /// The number of records in the base that is being written, if any.
     rewrites: Option<usize>,
@@ -285,7 +285,7 @@ fn rollback_discards_a_failed_append_or_all_unsynced_bytes() {
     assert_eq!(disk.read("appendonlydir/appendonly.aof.1.incr.aof", ALL).unwrap(), b"#head\r\none three");
 }
 
-/// A disk with the single file of Redis 6 on it.
+/// Returns a disk that holds an append-only file in Redis 6's single-file format.
 fn with_single_file(seed: u64) -> SimulatedDisk {
     let disk = SimulatedDisk::new(seed);
     let mut file = disk.create(FILE).unwrap();

@@ -19,7 +19,7 @@ use crate::types::byte_text;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
-    /// Whether a damaged end may be cut off.
+    /// Whether the file may be truncated at the first damage (`--fix`).
     pub fixes: bool,
     /// Commands run after this Unix time are truncated.
     pub until_s: Option<u64>,
@@ -47,7 +47,7 @@ struct Part<'a> {
     path: &'a Path,
     /// The name used in the output.
     name: String,
-    /// `AOF`, `BASE AOF`, `INCR AOF`.
+    /// The kind of file, as printed in the output: `AOF`, `BASE AOF` or `INCR AOF`.
     kind: &'static str,
     /// Only the last part may be truncated, because later parts depend on earlier ones.
     is_last: bool,

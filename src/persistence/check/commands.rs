@@ -9,11 +9,11 @@ use crate::types::numbers::parse_i64;
 /// The maximum length of a `*` or `$` header line.
 const MAX_NUMBER_LINE_BYTES: usize = 32;
 
-/// The maximum number of candidate command starts tried at the end of a file. The last command has one, plus any inside
-/// its arguments.
+/// The maximum number of offsets that are tried as the start of a file's last command. There can be several candidates,
+/// because the arguments may contain text that looks like the start of a command.
 const MAX_COMMAND_STARTS: usize = 16;
 
-/// A write that is cut short by a crash or a full disk ends at a multiple of this many bytes of the file.
+/// If a crash or a full disk interrupts a write, the file's length is a multiple of this number of bytes.
 const SECTOR_BYTES: usize = 512;
 
 /// The result of scanning an append-only file.
@@ -24,9 +24,10 @@ pub(crate) struct Scan {
     /// The line number at that offset. An argument counts as one line, whatever it contains.
     pub line: u64,
     pub end: End,
-    /// The only damage is that the file ends too early, as after a crash.
+    /// Whether the only damage is that the file ends too early, as after a crash.
     pub is_torn: bool,
-    /// The conversion of the file that explains the damage.
+    /// A description of the text conversion or compression (such as changed line ends) that explains the damage, if
+    /// any.
     pub conversion: Option<&'static str>,
 }
 
@@ -64,7 +65,8 @@ pub(crate) fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -
             Err(flaw) => End::Damaged(flaw),
         };
         let conversion = match &end {
-            // An argument can be any bytes, such as a compressed value.
+            // Do not look for a file conversion inside an argument, which can hold any bytes, such as a gzip-compressed
+            // value.
             End::Damaged(flaw) if !scanner.is_in_argument => conversion(scanner.source.rest(flaw.at as usize)),
             End::Damaged(_) | End::Whole | End::Later => None,
         };
@@ -190,8 +192,8 @@ impl<'a> Scanner<'_, 'a> {
     }
 }
 
-/// Whether `bytes` end with a whole command on lines of its own, perhaps followed by annotations. The end of a torn
-/// value does so only if the value contains commands.
+/// Returns whether `bytes` end with a complete command that starts on a new line, optionally followed by annotations. A
+/// truncated value passes this test only if the value itself contains commands.
 fn ends_with_command(mut bytes: &[u8]) -> bool {
     let last_line = |bytes: &[u8]| bytes.windows(2).rposition(|pair| pair == b"\r\n").map_or(0, |end| end + 2);
     while let Some(lines) = bytes.strip_suffix(b"\r\n")

@@ -1,7 +1,7 @@
 //! Recognises files that an editor, git or a transfer has converted. Their data is intact, so truncation would be
 //! wrong.
 
-/// What the operator can do about a conversion.
+/// The advice printed for a file that an editor, git or a file transfer has altered.
 pub(crate) const ADVICE: &str =
     "Undo that change or restore the original file; editors and git must treat it as binary.";
 
@@ -15,7 +15,8 @@ const SIGNATURES: [(&[u8], &str); 7] = [
     (b"<<<<<<< ", "it has the markers of a merge conflict"),
 ];
 
-/// Names the conversion that explains `bytes`, which begin where a file or one of its commands should begin.
+/// Describes the file conversion (such as UTF-16, gzip or changed line ends) that `bytes` show signs of, if any.
+/// `bytes` must start where the file or one of its commands should start.
 pub(crate) fn conversion(bytes: &[u8]) -> Option<&'static str> {
     if let Some((_, name)) = SIGNATURES.iter().find(|(signature, _)| bytes.starts_with(signature)) {
         return Some(name);

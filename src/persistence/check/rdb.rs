@@ -9,8 +9,8 @@ use crate::resp::parser::MAX_BULK_BYTES;
 use crate::types::Encodings;
 use crate::types::quote::quote;
 
-/// Values up to this length are decoded, which can take a hundred times as much memory. Only the framing of longer
-/// values is checked.
+/// The maximum length of a value that the check decodes, because decoding can take 100 times as much memory as the
+/// encoded value. For longer values, only the framing is checked.
 const MAX_DECODED_BYTES: usize = 1 << 20;
 
 /// The maximum number of bytes shown of a key or of damaged data.
@@ -120,7 +120,7 @@ fn item_length(source: &mut Source<'_>, reader: &mut Reader, at: usize) -> Resul
                 }
             }
             Err(reason) => {
-                // `next` fails too, and reports the exact offset.
+                // Call `Reader::next`, which fails on the same item and reports the exact offset of the error.
                 let at = reader.next(&mut rest).err().map_or(at as u64, |error| error.offset);
                 return Err((Flaw { at, what: reason.to_string() }, reason.is_unsupported()));
             }

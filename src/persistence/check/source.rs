@@ -20,7 +20,7 @@ pub struct Flaw {
     pub what: String,
 }
 
-/// Bytes of which a growing prefix is verified to be readable.
+/// The contents of a file being checked. Only a growing prefix is exposed, which has been verified to be readable.
 pub struct Source<'a> {
     bytes: &'a [u8],
     readable: usize,

@@ -6,12 +6,13 @@ use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_outpu
 
 use super::{FLAG_END, FLAG_LIBRARY, FLAG_LZ4, FrameHeader, HEADER_BYTES, MARK, frame_checksum};
 
-/// Longer batches hold large values and are stored uncompressed, because compressing them would need equally large
-/// buffers.
+/// The maximum size of a batch that is compressed. Longer batches contain large values, and compressing them would need
+/// equally large buffers.
 const MAX_COMPRESSED_BYTES: usize = 16 << 20;
-/// Shorter batches gain too little from compression.
+/// The minimum size of a batch that is compressed. Shorter batches gain too little.
 const MIN_COMPRESSED_BYTES: usize = 64;
-/// Compression must save at least 1/`MIN_GAIN` of a batch to be worth the work on both nodes.
+/// Compression is used only if it saves at least the batch's size divided by this number. A smaller saving is not worth
+/// the CPU time on both nodes.
 const MIN_GAIN: usize = 8;
 /// The number of frames stored uncompressed after compression failed to gain enough. Incompressible data is usually
 /// followed by more.

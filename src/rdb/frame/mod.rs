@@ -41,7 +41,7 @@ use super::{Reason, take_array};
 /// The maximum size of a frame's records, excluding the last record.
 pub(crate) const MAX_BEFORE_LAST_RECORD: usize = 4 << 20;
 
-/// A bound on the opcodes, types and lengths of a record, excluding its two strings.
+/// An upper bound on the bytes that a record needs for opcodes, type and lengths, in addition to its key and value.
 const RECORD_OVERHEAD: u64 = 64;
 
 const PREAMBLE_MAGIC: &[u8; 8] = b"BASALTF1";

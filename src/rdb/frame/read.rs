@@ -86,7 +86,8 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Creates a reader that rejects frames so long that they must hold a string over `max_string_bytes`.
+    /// Creates a reader. It rejects any frame that is too long to consist of strings of at most `max_string_bytes`
+    /// each.
     pub(crate) fn new(max_string_bytes: u64) -> FrameReader {
         FrameReader {
             max_string_bytes,

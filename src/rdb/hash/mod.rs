@@ -37,7 +37,7 @@ const EXPIRING_LISTPACK: u8 = 25;
 
 const EARLIEST_BYTES: usize = 8;
 
-/// Up to this many fields, duplicates are found by linear search. Larger hashes use a hash set.
+/// The maximum number of fields for which duplicates are found by linear search. Larger hashes use a hash set.
 const FEW_FIELDS: usize = 16;
 /// The largest scratch buffer that is kept between calls.
 const KEEP_BYTES: usize = 64 * 1024;
@@ -161,7 +161,7 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
     for _ in 0..count {
         let mut expire_at_ms = match if kind == EXPIRING { length::read_plain(input)? } else { 0 } {
             0 => None,
-            // The value 1 means the earliest expiry itself.
+            // The stored number is the offset from the hash's earliest expiry plus 1, because 0 means no expiry.
             ttl => Some(
                 earliest_ms.checked_add(ttl - 1).filter(|at_ms| *at_ms <= MAX_EXPIRE_AT_MS).ok_or(Reason::Packed)?,
             ),
@@ -171,7 +171,8 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
         if kind == EXPIRING_VALKEY {
             expire_at_ms = match u64::from_le_bytes(take_array(input)?) {
                 u64::MAX => None,
-                // Valkey allows later times than Basalt can store. Basalt's maximum is thousands of years away.
+                // Valkey allows later expiry times than Basalt can store. Clamping is harmless, because Basalt's
+                // maximum is thousands of years away.
                 at_ms if i64::try_from(at_ms).is_ok() => Some(at_ms.clamp(1, MAX_EXPIRE_AT_MS)),
                 _ => return Err(Reason::Packed),
             };
@@ -283,7 +284,8 @@ impl HashBuilder {
     }
 }
 
-/// Returns whether `field`, which is field number `count`, is absent from a compact hash.
+/// Returns whether `field` is not yet in the compact hash `bytes`. `count` is the number of fields including this one,
+/// and `seen` caches the hash codes of earlier fields.
 fn is_new(bytes: &[u8], seen: &mut HashSet<u64>, count: usize, field: &[u8]) -> bool {
     if count <= FEW_FIELDS {
         return compact::field_state(bytes, field).is_none();

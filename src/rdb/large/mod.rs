@@ -24,7 +24,8 @@ use crate::types::{Encodings, Object};
 /// The first byte of a record that continues its key's value. Used only in frames.
 pub(super) const PART: u8 = 0xf3;
 
-/// The element count from which a value is written in pieces. Smaller values take less than a millisecond.
+/// A collection with at least this many elements is written in pieces. Writing a smaller one takes less than a
+/// millisecond.
 pub(super) const LARGE_ELEMENTS: usize = 2048;
 
 /// The number of elements written between checks of the piece length.
@@ -55,7 +56,8 @@ pub enum Piece {
 
 /// The position of the writer within a value.
 enum WriteCursor {
-    /// A scan cursor, a rank or an index.
+    /// The position in a collection other than a stream: a scan cursor (set or hash), a rank (sorted set) or an index
+    /// (list).
     At(u64),
     /// The ID of the next stream block, or `None` for the metadata after the blocks.
     Blocks(Option<Id>),
@@ -66,7 +68,8 @@ pub struct LargeWriter {
     /// The encoded expiry and access fields, which precede the type.
     head: Vec<u8>,
     key: Box<[u8]>,
-    /// The frozen clone, or `None` once it has been handed off to be freed.
+    /// A copy-on-write clone of the value being written, or `None` once the clone has been passed to the lazy-free
+    /// queue.
     object: Option<Object>,
     pieces: SplitMode,
     cursor: WriteCursor,

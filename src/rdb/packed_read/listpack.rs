@@ -14,7 +14,7 @@ use crate::types::packed::Item;
 
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
-/// The header count for a listpack with at least this many elements.
+/// The element count stored in a listpack's header if the real count is too large for the field.
 const UNCOUNTED: u16 = u16::MAX;
 /// The maximum size of the back-length that follows an element.
 const MAX_BACK_LENGTH_BYTES: usize = 5;
@@ -103,8 +103,8 @@ fn string<'a>(body: &Body<'a>, at: usize, len: usize) -> Result<(Item<'a>, usize
 /// Encodes the back-length that follows an element: seven bits per byte, most significant first, with the high bit set
 /// on all bytes but the first.
 pub(crate) fn back_length(len: usize, room: &mut [u8; MAX_BACK_LENGTH_BYTES]) -> &[u8] {
-    // These are Redis's thresholds, which are off by one: the largest value that would fit in n bytes is written in n +
-    // 1.
+    // These thresholds match Redis's, which are off by one. Above one byte, the largest length that would fit in a
+    // given number of bytes is written with one byte more.
     let bytes = match len {
         0..128 => 1,
         128..16_383 => 2,

@@ -16,7 +16,7 @@ use crate::types::packed::Item;
 
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
-/// The header count for a ziplist with at least this many elements.
+/// The element count stored in a ziplist's header if the real count is too large for the field.
 const UNCOUNTED: u16 = u16::MAX;
 const LONG_LENGTH: u8 = 0xfe;
 

@@ -5,7 +5,7 @@ use crate::types::packed::Item;
 
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
-/// The header count for a listpack with at least this many elements.
+/// The element count stored in a listpack's header if the real count is too large for the field.
 const UNCOUNTED: usize = u16::MAX as usize;
 
 /// Builds a listpack at the end of a vector.

@@ -45,7 +45,8 @@ const END_MARK_BYTES: usize = 1;
 /// The buffer capacity that is kept between items that span chunks.
 const KEEP_BYTES: usize = 64 << 10;
 
-/// An incomplete item shorter than this is parsed again as soon as the bytes known to be missing have arrived.
+/// While an incomplete item is shorter than this, parsing is retried as soon as the bytes known to be missing have
+/// arrived. Longer items must first grow by half.
 const SHORT_BYTES: usize = 1 << 10;
 
 /// An item in an RDB stream.
@@ -61,7 +62,7 @@ pub enum Item<'a> {
     Resize { keys: u64, expires: u64 },
     /// The approximate number of keys in a slot, and of keys with an expiry.
     SlotInfo { slot: u64, keys: u64, expires: u64 },
-    /// Valkey was importing slots when it wrote this.
+    /// A record of a slot import that was in progress when Valkey wrote the file.
     SlotImport,
     /// A function library.
     FunctionLibrary { code: Text<'a> },
@@ -188,7 +189,7 @@ impl Reader {
                         self.missing = if length < SHORT_BYTES as u64 { missing } else { missing.max(length / 2) };
                     }
                     Ok(length) => {
-                        // Return the bytes after the item to `input`, as far as they came from this chunk.
+                        // Bytes after the item that were buffered from the current chunk are given back to `input`.
                         let beyond = self.buffer.len() - self.consumed - length;
                         let back = beyond.min(all.len() - input.len());
                         *input = &all[all.len() - input.len() - back..];

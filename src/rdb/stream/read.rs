@@ -99,7 +99,8 @@ pub(crate) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result
     expect_no_producers(kind, input)
 }
 
-/// Reads the end of a group, which counts its pending entries without a consumer. Fails unless the count is zero.
+/// Reads the last field of a consumer group, which is the number of its pending entries without a consumer. Fails
+/// unless that number is zero.
 fn expect_none_released(kind: u8, input: &mut &[u8]) -> Result<(), Reason> {
     if kind >= LISTPACKS_5 && length::read_plain(input)? > 0 { Err(Flaw::Released.into()) } else { Ok(()) }
 }
@@ -180,7 +181,7 @@ fn read_counters(kind: u8, input: &mut &[u8], log: &mut Log) -> Result<(), Reaso
     if log.load_counters(last_id, max_deleted_id, entries_added) { Ok(()) } else { Err(Flaw::LastId.into()) }
 }
 
-/// Reads a block whose IDs are relative to `base`. `None` if all of its entries are deleted, or there are none.
+/// Reads a block of stream entries whose IDs are relative to `base`. Returns `None` if the block has no live entries.
 fn read_block(base: Id, listpack: &[u8]) -> Result<Option<Block>, Flaw> {
     match read_entries(base, listpack, Take::All) {
         // After XSETID, Redis can leave deleted entries out of order. They are not needed, so drop them.
@@ -313,7 +314,8 @@ fn read_group(kind: u8, input: &mut &[u8], max_string_bytes: u64, log: &Log) -> 
         owned += read_consumer(kind, input, max_string_bytes, &mut group)?;
     }
     expect_none_released(kind, input)?;
-    // No entry has two owners, so equal counts mean that each has exactly one.
+    // No pending entry can have two owners. If the consumers own as many entries as are pending, every entry therefore
+    // has exactly one owner.
     if owned == group.pending_len() { Ok(group) } else { Err(Flaw::Pending.into()) }
 }
 

@@ -41,7 +41,7 @@ impl Reader {
         Tracker { shard: self.shard as ExecutorId, socket: self.socket }
     }
 
-    /// Returns the shard and socket index, which successive clients share.
+    /// Returns the shard and the socket index. A later client can reuse the same pair.
     fn socket_slot(self) -> (u32, u32) {
         (self.shard, self.socket.index)
     }
@@ -134,8 +134,8 @@ pub struct Table {
 struct Counts {
     keys: usize,
     items: usize,
-    /// The number of keys in each group of [`GROUP_SLOTS`] slots, so that a random key is found without visiting all
-    /// slots.
+    /// The number of keys in each group of [`SLOTS_PER_GROUP`] slots, so that a random key is found without visiting
+    /// all slots.
     keys_by_group: [usize; (SLOTS / GROUP_SLOTS) as usize],
 }
 
@@ -228,7 +228,8 @@ impl Table {
         parts
     }
 
-    /// Inserts the parts of slots in which this table has no key.
+    /// Inserts the tracked keys of slots that moved here from another shard. This table must have no keys in those
+    /// slots.
     pub fn insert_slots(&mut self, parts: Vec<(u16, Part)>) {
         for (slot, part) in parts {
             self.counts.add(slot, part.entries.len(), part.items);
