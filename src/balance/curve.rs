@@ -11,23 +11,25 @@ use super::model::Model;
 /// The best count has the lowest CPU time per request among the counts that reach this fraction of the highest
 /// throughput.
 const NEAR_PEAK_THROUGHPUT: f64 = 0.94;
-/// The factor by which an open-loop demand is raised before the prediction, so that the chosen count drops no requests.
+/// The factor by which an open-loop demand (a fixed request rate) is raised before the prediction. The headroom keeps
+/// the chosen shard count from dropping requests.
 const OPEN_HEADROOM: f64 = 1.08;
-/// Distances between two shard counts, as the logarithm of their ratio. The weight of a measurement falls to 1/e over
-/// `REACH`, and counts closer than `NEAR` are treated as equal.
+/// These constants weight a measurement by the distance between its shard count and the predicted one. The distance is
+/// the logarithm of the ratio of the two counts. The weight falls to 1/e over the distance `WEIGHT_DECAY_DISTANCE`.
+/// Counts closer than `NEGLIGIBLE_DISTANCE` are treated as equal.
 const REACH: f64 = 0.25;
 const NEAR: f64 = 0.1;
 /// The size of a relative prediction error at which half of it is treated as noise. The first constant is for
 /// throughput, and the second for CPU time per request.
 const RATE_NOISE: f64 = 0.05;
 const COST_NOISE: f64 = 0.02;
-/// The uncertainty in the predicted gain from more shards. A curve's throughput is multiplied by `shards^e`, where `e`
-/// is `GAIN_BIAS` for one third of the curves, and `GAIN_ERROR` higher or lower for the other thirds. The exponent
-/// applies in full to clients with no think time, and shrinks as their think time grows.
+/// The uncertainty in how much throughput additional shards bring. Each predicted throughput curve is multiplied by
+/// `shards^e`. One third of the curves use `e = GAIN_BIAS`, one third add `GAIN_ERROR` to that, and one third subtract
+/// it. The exponent shrinks as the clients' think time grows.
 const GAIN_BIAS: f64 = 0.01;
 const GAIN_ERROR: f64 = 0.02;
-/// The relative error that remains in a curve's throughput and CPU time per request after correction. It softens the
-/// tolerance limit in [`Curves::probability`].
+/// The relative errors that remain in the predicted throughput and CPU time per request after correction.
+/// [`Curves::probability`] uses them to turn its tolerance into a gradual limit.
 const RATE_BLUR: f64 = 0.05;
 const COST_BLUR: f64 = 0.03;
 /// If the shards waited for a CPU for more than `SHARED_WAIT` seconds per second, they were sharing CPUs. Such a
@@ -39,8 +41,8 @@ const SHARED_WEIGHT: f64 = 1e-4;
 pub(super) struct Curves {
     /// The candidate shard counts in ascending order. Neighbours differ by 1, or by at most 12.5% for large counts.
     counts: Vec<usize>,
-    /// For each curve and each candidate count: how much worse it is than the curve's best count, as a fraction of the
-    /// best count's throughput and of its CPU time per request.
+    /// How far each candidate shard count falls short of the best count, for each curve. Both throughput and CPU time
+    /// per request are given as a fraction of the best count's value.
     shortfalls: [Vec<Performance>; DRAWS],
 }
 
@@ -103,8 +105,8 @@ impl Curves {
     }
 }
 
-/// Returns how much each measurement counts in correcting the prediction for `shards`: the closer its shard count, the
-/// more. The weights sum to 1. `free` is the number of free CPUs.
+/// Returns the weight of each measurement in correcting the prediction for `shards`. A measurement taken at a closer
+/// shard count weighs more. The weights sum to 1. `free` is the number of free CPUs.
 fn weights(loads: &[Load], shards: usize, free: f64) -> Vec<f64> {
     let weight = |load: &Load| {
         let is_apart = load.total.waited > SHARED_WAIT && shards < load.active && shards <= free.round() as usize;

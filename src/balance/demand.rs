@@ -10,8 +10,8 @@ use super::model::{Point, Supply};
 
 /// The number of equally likely demands that are inferred.
 pub(super) const DRAWS: usize = 9;
-/// The number of values of [`Demand::ceiling`] that are tried for each [`Kind`]. Each is the highest measured
-/// throughput times `LOWEST_CEILING + step`, where `step` grows geometrically from `FIRST_STEP`.
+/// The number of candidate values of [`Demand::ceiling`] that are tried for each [`Kind`]. A candidate is the highest
+/// measured throughput times `LOWEST_CEILING + step`. The step starts at `FIRST_STEP` and grows geometrically.
 const CEILINGS: usize = 40;
 const LOWEST_CEILING: f64 = 0.88;
 const FIRST_STEP: f64 = 0.04;
@@ -27,8 +27,9 @@ const GENERATOR_PRIOR: f64 = 0.2;
 const OPEN_CLIENTS: f64 = 50.0;
 /// The number of replies that must be queued at a load generator's single thread to keep that thread busy.
 const GENERATOR_BACKLOG: f64 = 1.5;
-/// Relative standard deviations between the model and a measurement, and the degrees of freedom of their
-/// t-distribution. Its long tails keep a single unexplained metric from outweighing the others.
+/// The expected deviation between the model and a measurement, as a relative standard deviation for each metric. The
+/// deviations follow a t-distribution with `DEGREES_OF_FREEDOM`. That distribution has long tails, so one badly
+/// predicted metric cannot outweigh the others.
 const RATE_ERROR: f64 = 0.035;
 const IDLE_ERROR: f64 = 0.3;
 const PARKS_ERROR: f64 = 0.35;
@@ -39,7 +40,7 @@ const DEGREES_OF_FREEDOM: f64 = 3.0;
 #[derive(Clone, Copy)]
 pub(super) struct Demand {
     pub kind: Kind,
-    /// The rounds per second that the clients would send if the node replied instantly.
+    /// The number of rounds (request pipelines) per second that the clients would send if the node replied instantly.
     pub ceiling: f64,
 }
 
@@ -71,7 +72,7 @@ impl Demand {
             for above in std::iter::successors(Some(FIRST_STEP), |above| Some(above * growth)).take(CEILINGS) {
                 let demand = Demand { kind, ceiling: served * (LOWEST_CEILING + above) };
                 let likelihood: f64 = measured.iter().map(|each| each.likelihood(demand)).product();
-                // Weight each ceiling by the width of the interval that it represents, on a logarithmic scale.
+                // Weight each candidate ceiling by the distance to the next candidate, on a logarithmic scale.
                 sum += likelihood * demand.prior(clients) * above / (LOWEST_CEILING + above);
                 sums.push((demand, sum));
             }

@@ -15,17 +15,18 @@ use crate::slots::{SLOTS, SlotMap};
 const BATCH_PER_SHARD: usize = 64;
 /// The sampled time per active shard that also completes a batch, for workloads with few, slow commands.
 const BATCH_MICROS_PER_SHARD: u64 = 200_000;
-/// The shortest time that a batch covers.
+/// The minimum time that one batch of sampled commands covers.
 const BATCH_MS: u64 = 300;
 /// The maximum number of sampled commands in a batch. Further samples are dropped.
 const BATCH_LIMIT: usize = 16 * 1024;
-/// The share of heat that is assumed to be uniform, so that slots without samples are spread too.
+/// The share of the command time that is assumed to be spread evenly over all slots. This makes slots without samples
+/// get distributed over the shards too.
 const EVEN_SHARE: f64 = 0.05;
-/// The factor by which a new map must reduce the heat of the hottest shard.
+/// A new slot map must reduce the command time of the busiest shard by at least this factor.
 const MIN_RELIEF_FACTOR: f64 = 1.3;
-/// A new map that misses [`MIN_RELIEF_FACTOR`] is still accepted if it relieves the hottest shard at all and multiplies
-/// the heat in isolated slots by this factor. The factor is large so that two similarly hot slots do not take turns
-/// being isolated.
+/// A new slot map that misses [`MIN_RELIEF_FACTOR`] is still accepted under two conditions. It must reduce the load of
+/// the busiest shard, and it must raise the command time in isolated slots (slots with their own shard) by this factor.
+/// The factor is large so that two similarly hot slots do not take turns being isolated.
 const MORE_ISOLATED: f64 = 4.0;
 /// The minimum shard count for isolating a hot slot: one shard for that slot, and one for all others.
 pub(super) const MIN_SHARDS_TO_ISOLATE: usize = 2;
@@ -42,17 +43,18 @@ pub(super) struct Heat {
     batch: Vec<(u16, u32)>,
     batch_ms: u64,
     batch_micros: u64,
-    /// The last two complete batches. `is_fresh` is set until they have been compared with the current map.
+    /// The last two complete batches of sampled commands. `is_fresh` stays set until they have been used to evaluate
+    /// the current slot map.
     older: Profile,
     newer: Profile,
     is_fresh: bool,
-    /// When borders last moved. `cooldown_ms` is the wait before the next move, and doubles while the heat keeps
-    /// shifting.
+    /// The time at which slot range borders last moved. `cooldown_ms` is the wait before the next move, and doubles
+    /// while the hot slots keep changing.
     moved_ms: u64,
     cooldown_ms: u64,
     /// The slot that is hottest in both batches.
     hottest: Option<u16>,
-    /// The last disturbing slot, and the time at which that status expires.
+    /// The last hot slot that delayed commands on other slots, and the time until which it counts as doing so.
     disturbing: Option<(u16, u64)>,
     /// Slots that are too large to move, with their shards.
     pub large: Vec<(u16, usize)>,
@@ -94,8 +96,8 @@ impl Heat {
         self.disturbing.filter(|(_, until_ms)| now_ms < *until_ms).map(|(slot, _)| slot)
     }
 
-    /// Returns the hottest slot's share of the command time, or 0 unless it stands out from the noise and is still in
-    /// use.
+    /// Returns the hottest slot's share of the command time. Returns 0 if no slot is clearly hotter than the others, or
+    /// if the hottest slot is not used in `sample`.
     pub(super) fn hottest_share(&self, sample: &Sample) -> f64 {
         let hot = self.newer.hot_slots(BATCH_PER_SHARD / 2);
         let hottest = hot.first().filter(|hottest| sample.heat.iter().any(|(slot, _)| slot == *hottest));
@@ -218,9 +220,9 @@ impl Profile {
         hot.into_iter().take(active - 1).map(|(slot, _)| slot).collect()
     }
 
-    /// Chooses a shard for each large slot. A slot stays on its shard unless that shard is inactive, or the slot is in
-    /// use and hotter large slots already overload the shard. A slot that must move is pinned too, so that it moves
-    /// once instead of crossing every border on the way.
+    /// Chooses a shard for each large slot. A slot normally stays on its shard. It moves if that shard is inactive, or
+    /// if the slot is in use and hotter large slots already overload the shard. A slot that moves is pinned to its new
+    /// shard, so that it moves once instead of passing through every shard in between.
     fn place_large(&self, active: usize, large: &[(u16, usize)]) -> Vec<Pin> {
         let pin =
             |&(slot, shard): &(u16, usize)| Pin { slot, shard: shard % active, share: self.share(&(slot..slot + 1)) };

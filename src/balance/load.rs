@@ -9,13 +9,13 @@ const AVERAGING_MS: u64 = 2_000;
 const SIGNIFICANT_RATIO: f64 = 1.6;
 /// The number of consecutive outlier samples that indicates a new load. No decision is made on fewer samples.
 const STEP_SAMPLES: u32 = 3;
-/// A load has receded when its throughput is below this fraction of its earlier value.
+/// A load counts as having dropped when its throughput is below this fraction of its earlier value.
 const RECEDED: f64 = 0.75;
-/// The age at which a load counts as settled.
+/// How long a load must have lasted to count as stable (settled).
 pub(super) const SETTLED_MS: u64 = 1_000;
-/// When the time per command differs between measurements, their ratio to the power `SPEED_SHARE` is attributed to
-/// machine speed, up to a factor of `SPEED_RANGE`. The exponent is below 1 because contention between shards also slows
-/// commands.
+/// These constants estimate a change in machine speed from the ratio of the time per command in two measurements. The
+/// estimate is that ratio to the power `SPEED_SHARE`, limited to a factor of `SPEED_RANGE`. The exponent is below 1
+/// because contention between shards also slows commands.
 const SPEED_SHARE: f64 = 0.9;
 const SPEED_RANGE: f64 = 1.25;
 /// The ratios of time per command that may be drift in machine speed. Smaller ratios are noise, and larger ones mean
@@ -23,8 +23,8 @@ const SPEED_RANGE: f64 = 1.25;
 const DRIFT: Range<f64> = 1.04..1.35;
 /// Shards are saturated if both their idle share and their sleeps per pipeline are below this value.
 const SATURATED: f64 = 0.03;
-/// The largest assumed pipeline depth. It gives a round count to commands that involve no client reads, such as the
-/// replication stream.
+/// The largest pipeline depth that is assumed. Commands that involve no client reads, such as those of the replication
+/// stream, are counted as pipelines of this depth.
 const DEEPEST_PIPELINE: f64 = 1000.0;
 /// The CPU usage, in CPUs, below which the metrics are too erratic to indicate a new load.
 const IDLE: f64 = 0.1;
@@ -49,8 +49,8 @@ pub(crate) struct LoadMetrics {
     pub coordinated: f64,
     /// The number of times the executor went to sleep.
     pub parks: f64,
-    /// Connections in use. `queued` counts the ones waiting for their turn or for another shard at the end of the
-    /// sample.
+    /// The number of connections in use. `queued` is the number of connections that were waiting to run, or waiting for
+    /// another shard, at the end of the sample.
     pub clients: f64,
     pub queued: f64,
 }
@@ -91,7 +91,7 @@ pub(crate) struct Sample {
     pub total: LoadMetrics,
     /// The number of CPUs that are idle or used by the shards, if measured.
     pub processors: Option<f64>,
-    /// Slot and microseconds of sampled commands. Slots may repeat.
+    /// The slot and the run time in microseconds of each sampled command. A slot may appear more than once.
     pub heat: Vec<(u16, u32)>,
     /// The cost of moving all slots, as the number of items (whole table segments or single keys) that would be
     /// transferred between shards.
@@ -127,7 +127,8 @@ impl Load {
         self.has_shape_of(other) && is_near(self.total.commands, other.total.commands)
     }
 
-    /// Returns whether this load has the same shape as `other` and more than [`RECEDED`] of its throughput.
+    /// Returns whether this load has the same shape as `other` (see [`Load::has_shape_of`]) and more than
+    /// [`RECEDED_THROUGHPUT_FRACTION`] of the throughput of `other`.
     pub(super) fn covers(&self, other: &Load) -> bool {
         self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
     }

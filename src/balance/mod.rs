@@ -31,16 +31,17 @@ use shard_count::CountChooser;
 
 /// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
 pub(crate) const WARM: f64 = 0.5;
-/// If released shards are needed again within `REGRET_MS`, they were released too early. Each such case at least
-/// doubles the time that a lull must last before the next release, up to `LONGEST_HOLD_MS`.
+/// If deactivated shards are needed again within `REGRET_MS`, they were deactivated too early. Each time this happens,
+/// the load must stay low at least twice as long before the next deactivation, up to `LONGEST_HOLD_MS`.
 const REGRET_MS: u64 = 60_000;
 const LONGEST_HOLD_MS: u64 = 600_000;
-/// How long other threads must occupy the CPUs before shards are released for that reason. This ignores short jobs.
+/// How long other threads must occupy the CPUs before shards are deactivated to make room for them. Shorter bursts of
+/// CPU use are ignored.
 const CONTENTION_MS: u64 = 10_000;
 /// The number of table segments or single keys that a shard transfers per millisecond: 0.5 µs each, at a 50% duty
 /// cycle.
 const TRANSFERS_PER_MS: u64 = 1_000;
-/// A load must have lasted this many times as long as the move that it would trigger.
+/// Slots move only if the current load has lasted at least this many times as long as the move would take.
 const MIN_LOAD_AGE_PER_MOVE_TIME: u64 = 4;
 /// The pause after a failed move. It doubles with each further failure.
 const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
@@ -61,8 +62,8 @@ pub(crate) struct Balancer {
     count: CountChooser,
     /// The time of the next evaluation of a settled load.
     next_check_ms: u64,
-    /// When all active shards were last needed. `released_ms` is when shards were last released in a lull, and
-    /// `hold_ms` is how long the next lull must last before a release.
+    /// The last time at which all active shards were needed. `released_ms` is the last time at which shards were
+    /// deactivated because the load was low. `hold_ms` is how long the load must stay low before the next deactivation.
     needed_ms: u64,
     released_ms: Option<u64>,
     hold_ms: u64,

@@ -10,21 +10,26 @@
 
 use super::load::{Load, LoadMetrics};
 
-/// The default CPU costs in seconds, from which [`fit_costs`] starts. In order: a socket read plus the write of its
-/// replies, a wake-up, a batch's round trip to another shard, a command in a batch, and coordinating a cross-shard
-/// command.
+/// The default CPU costs in seconds, which [`fit_costs`] uses as its starting values. In order, they are the cost of:
+/// - reading from a socket and writing the replies
+/// - waking a shard
+/// - sending a batch to another shard and back
+/// - one command in a batch
+/// - coordinating a cross-shard command
 const COSTS: [f64; 5] = [8e-6, 7e-6, 1e-6, 0.1e-6, 20e-6];
-/// Relative standard deviations of [`COSTS`] between machines, and of a measured time per round.
+/// Two relative standard deviations. `COST_SPREAD` is the variation of [`COSTS`] between machines. `COST_ERROR` is the
+/// error of a measured CPU time per request pipeline.
 const COST_SPREAD: f64 = 0.45;
 const COST_ERROR: f64 = 0.03;
-/// How many times [`fit_costs`] adjusts each cost.
+/// The number of times that [`fit_costs`] adjusts each cost.
 const SWEEPS: usize = 20;
 /// The largest fraction of a CPU that a shard loses to another thread.
 const FAIR_SHARE: f64 = 0.5;
 /// The amount by which the free CPUs may be undercounted.
 const COUNTING_ERROR: f64 = 0.1;
-/// These mirror the runtime. One event-loop tick reads requests for at most `TURN` seconds. A shard with at least
-/// `GATHERING_CLIENTS` connections coalesces events: it sleeps for up to `GATHERING` seconds to collect three more.
+/// These constants mirror the runtime. One event-loop tick reads requests for at most `MAX_TICK_READ_SECONDS`. A shard
+/// with at least `GATHERING_CLIENTS` connections coalesces events: it sleeps for up to `MAX_GATHERING_SECONDS` to
+/// collect three more events.
 const TURN: f64 = 500e-6;
 const GATHERING_CLIENTS: f64 = 16.0;
 const GATHERING: f64 = 25e-6;
@@ -39,7 +44,7 @@ pub(super) struct Model {
     /// Commands per round that need coordination if their keys are on other shards.
     coordinated: f64,
     executing: f64,
-    /// The hottest slot's share of `executing`.
+    /// The hottest slot's share of the command execution time.
     hot: f64,
     /// The number of CPUs that no other thread wants, assumed to be at least one.
     pub free: f64,
@@ -101,8 +106,9 @@ struct Layout {
     /// threshold.
     shards_with_clients: f64,
     coalescing: f64,
-    /// The share of the commands that goes to the hottest shard, and to each other shard. `misses` holds, in the same
-    /// order, the logarithm of the probability that a round has no command for that shard.
+    /// The share of the commands that goes to the hottest shard, and the share that goes to each other shard. `misses`
+    /// has the same two entries. Each is the logarithm of the probability that a pipeline has no command for that
+    /// shard.
     shares: [f64; 2],
     misses: [f64; 2],
     /// The probability that a round has a command for a shard other than its client's. `width` measures how many other
@@ -116,12 +122,13 @@ struct Layout {
     speed: Speed,
     /// The latency of a round without queueing.
     unloaded_latency: f64,
-    /// These shape the latency curve in [`Layout::time_at_node`]. `early` is the fraction of the queue's service time
-    /// that adds to the latency even under light load, net of the wake-ups that a busier shard saves. `knee` sets how
-    /// sharply the rest takes effect near saturation.
+    /// Parameters of the latency curve in [`Layout::time_at_node`]. `early` is the fraction of the queue's service time
+    /// that adds to the latency even under light load. It allows for the fact that a busier shard needs fewer wake-ups.
+    /// `knee` sets how sharply the latency rises near saturation.
     early: f64,
     knee: f64,
-    /// How often an event finds its shard busy, relative to the shard's CPU share, for random and for regular arrivals.
+    /// The probability that an arriving event finds its shard busy, relative to the shard's CPU usage. The first value
+    /// is for random arrivals, and the second for arrivals at regular intervals.
     overlap: [f64; 2],
 }
 
@@ -241,8 +248,9 @@ impl Speed {
     }
 }
 
-/// Returns batches per round when `together` rounds share them: the total, and the batches to the hottest shard. Each
-/// other shard that owns a key gets one batch.
+/// Returns the number of cross-shard batches per pipeline when `together` pipelines share their batches. The first
+/// value is the total, and the second counts only the batches to the hottest shard. Every remote shard that owns one of
+/// the keys gets one batch.
 fn batches(shards: f64, misses: [f64; 2], together: f64) -> (f64, f64) {
     let [hottest, other] = misses.map(|miss| (1.0 - (miss * together).exp()) / together);
     if shards == 1.0 { (0.0, 0.0) } else { (hottest + (shards - 2.0) * other, hottest) }

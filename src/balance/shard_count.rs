@@ -4,7 +4,7 @@
 //! A new load starts a *search*: each step changes the count and adds a measurement to the curves. The search ends, and
 //! the load is *settled*, once the count has needed no change for one second. After that only the current measurement
 //! is used, since the load may drift away from the earlier ones. A change to a settled load is a *revision*, and starts
-//! a more cautious search ([`Cause`]).
+//! a more cautious search ([`SearchCause`]).
 //!
 //! Invariants
 //! - A shard without a free CPU is added only if the active shards are saturated and have their own CPUs, and never
@@ -19,22 +19,25 @@ use super::curve::Curves;
 use super::load::{Load, SETTLED_MS};
 use super::{Reason, WARM};
 
-/// The relative shortfall from the best count, in throughput or CPU time per request, that a search accepts.
+/// The search for a shard count accepts a count that is worse than the best by at most this fraction, in throughput or
+/// in CPU time per request.
 const TOLERANCE: f64 = 0.1;
-/// The minimum increase in the probability of being within [`TOLERANCE`] that justifies a step.
+/// The search changes the shard count only if that raises the probability of being within [`TOLERANCE`] of the best
+/// count by at least this much.
 const MIN_STEP_GAIN: f64 = 0.025;
-/// If the best count is within [`TOLERANCE`] with a probability below `CONFIDENT`, the search is uncertain. It then
-/// tries `PROBE` times as many shards to learn more, unless it has already measured at least `PROBED` times as many.
+/// The search is uncertain if its preferred shard count is within [`TOLERANCE`] of the true best with a probability
+/// below `MIN_CONFIDENCE`. It then tries `PROBE_FACTOR` times as many shards, to learn more. It skips this probe if it
+/// has already measured at least `ALREADY_PROBED_FACTOR` times as many.
 const CONFIDENT: f64 = 0.8;
 const PROBE: f64 = 3.0;
 const PROBED: f64 = 1.4;
-/// A settled load changes its count only if the probability that the current count is within `SETTLED_TOLERANCE` of the
-/// best is below `UNLIKELY`. If the search has already tried more shards and backed off, growth uses the wider
-/// `REJECTED_TOLERANCE`.
+/// Under a stable load, the shard count changes only if it is probably far from the best. That is, the probability that
+/// it is within `SETTLED_TOLERANCE` of the best must be below `REVISION_PROBABILITY_THRESHOLD`. If more shards have
+/// already been tried and rejected, an increase uses the wider `REJECTED_TOLERANCE` instead.
 const SETTLED_TOLERANCE: f64 = 0.15;
 const UNLIKELY: f64 = 0.2;
 const REJECTED_TOLERANCE: f64 = 0.35;
-/// A settled load releases only shards that would still be spare if demand rose by this factor.
+/// Under a stable load, shards are deactivated only if they would still be unneeded after demand rose by this factor.
 const SETTLED_HEADROOM: f64 = 1.33;
 /// How long a slowdown of the machine must last before it alone justifies more shards. Shorter slowdowns are normal
 /// drift in machine speed.
@@ -48,8 +51,8 @@ const FREE_TO_KEEP: f64 = 0.45;
 /// Other threads must use at least this fraction of a CPU before shards try to share their CPUs. Threads that use less
 /// are probably local clients, and competing with them would only slow the traffic down.
 const NEIGHBOUR: f64 = 0.9;
-/// The run-queue wait, in seconds per second for each shard that lacks its own CPU, above which those shards are
-/// deactivated.
+/// Shards that lack their own CPU are deactivated when the run-queue wait exceeds this value. The unit is seconds of
+/// waiting per second, for each such shard.
 const CONTENDED: f64 = 0.25;
 /// An increase in the shard count is reverted if throughput falls below this fraction of its earlier value. Smaller
 /// losses are indistinguishable from noise.
@@ -81,8 +84,8 @@ pub(super) struct CountChooser {
     settled: Option<Load>,
     /// Why the last search began.
     cause: Cause,
-    /// The last measurement that led to more shards, so its count was too small. `is_outgrown_again` is set if that
-    /// happened in a revision rather than in the first search.
+    /// The last measurement whose shard count proved too small. `is_outgrown_again` is set if this was found after the
+    /// load had settled, rather than in the first search.
     outgrown: Load,
     is_outgrown_again: bool,
     /// The last load for which extra shards were tried as a probe. `yielded` is the last load that gave up CPUs to
@@ -197,8 +200,8 @@ impl CountChooser {
             && !load.has_shape_of(&self.yielded)
     }
 
-    /// Returns the run-queue wait that counts as contention. If the search grew to this count, the wait measured then
-    /// was a known price of growing, and is subtracted.
+    /// Returns the run-queue wait that counts as contention for CPUs. If the search chose to grow to this shard count,
+    /// the wait that it measured then is accepted, and is subtracted.
     fn unaccepted_wait(&self, load: &Load) -> f64 {
         let has_grown = self.history.iter().any(|earlier| earlier.active < load.active);
         load.total.waited - if has_grown { self.settled.as_ref().unwrap_or(load).total.waited } else { 0.0 }
@@ -208,9 +211,10 @@ impl CountChooser {
         now_ms < self.barred_ms + self.bar_lasts_ms && load.has_shape_of(&self.barred)
     }
 
-    /// Detects growth that failed for reasons outside the model, such as locks. Returns the count before the growth if
-    /// clients are queueing and either throughput has dropped or `target` is no larger than that count. Load shapes are
-    /// not compared, because a collapse changes the time per command.
+    /// Detects an increase in the shard count that did harm for reasons outside the model, such as locks, and returns
+    /// the previous count. This requires that clients are queueing, and that either throughput has dropped or `target`
+    /// is no larger than the previous count. The traffic is not checked for similarity, because a collapse changes the
+    /// time per command.
     fn failed_growth(&self, load: &Load, target: usize) -> Option<usize> {
         let (baseline, total) = (self.baseline.filter(|baseline| baseline.active < load.active)?, &load.total);
         let has_lost = load.age_ms >= SETTLED_MS && total.commands < LOSS * baseline.total.commands;

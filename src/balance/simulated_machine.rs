@@ -35,7 +35,8 @@ pub(super) struct Workload {
     /// Requests per second of an open load; infinite for a closed loop.
     pub offered: f64,
     pub network: f64,
-    /// Whether all connections come from one local thread, which runs on the last CPU that has no neighbour.
+    /// Whether all connections come from one client thread on the same machine. That thread runs on the last CPU that
+    /// no other program uses.
     pub local_client: bool,
     /// The number of CPUs, counted from the last, that are shared with a *neighbour*: another program's thread that is
     /// always runnable.

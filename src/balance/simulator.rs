@@ -16,8 +16,8 @@ const SPREAD_MS: u64 = 80;
 const TEN_MINUTES_MS: u64 = 600_000;
 const KEYS_PER_TRANSFER: usize = 80;
 const HOT_SLOT: u16 = 5000;
-/// Relative standard deviations: of the machine's speed from sample to sample, of its drift, and of each counter by
-/// itself.
+/// The simulated noise, as relative standard deviations. `JITTER` varies the machine's speed from sample to sample.
+/// `DRIFT` varies that speed slowly. `COUNTING` varies each counter independently.
 const JITTER: f64 = 0.1;
 const DRIFT: f64 = 0.07;
 const COUNTING: f64 = 0.03;
@@ -99,8 +99,8 @@ impl Node {
     fn sample(&mut self, load: Workload) -> Sample {
         self.drift = DRIFT_KEPT * self.drift + self.noise(DRIFT * (1.0 - DRIFT_KEPT * DRIFT_KEPT).sqrt());
         let speed = (self.drift + self.noise(JITTER)).exp();
-        // On a slower machine an open-loop load is relatively higher. Round to steps of 8%, so that few states are
-        // simulated.
+        // A slower machine is simulated by raising the open-loop request rate. Round the rate to steps of 8%, so that
+        // few distinct states need simulating.
         let offered = (((load.offered / speed).ln() / 0.08).round() * 0.08).exp();
         let State { mut total, idle } = self.state(Workload { offered, ..load });
         for count in [&mut total.commands, &mut total.reads, &mut total.hops, &mut total.batches, &mut total.parks] {
@@ -245,7 +245,8 @@ fn steady_loads_settle_near_the_best_fixed_number_and_stay() {
 fn plain_loads_are_near_the_best_fixed_number_after_two_seconds() {
     let shapes = [1, 4, 16, 50, 200, 2000].map(|connections| [1, 4, 16, 100].map(|pipeline| (connections, pipeline)));
     let grid = [16, 64].into_iter().flat_map(|shards| shapes.as_flattened().iter().map(move |shape| (shards, *shape)));
-    // The default cases: the best count is hard to find, and they are quick to simulate.
+    // The cases that run by default. They were chosen because their best shard count is hard to find and they are quick
+    // to simulate.
     let usual = [(16, (4, 100)), (16, (16, 1)), (64, (50, 1))];
     let (is_whole, mut runs, mut misses) = (std::env::var("BALANCE_GRID").is_ok(), 0, 0);
     for (shards, (connections, pipeline)) in grid.filter(|point| is_whole || usual.contains(point)) {

@@ -20,8 +20,8 @@ use super::table::{Key, MYSELF};
 use super::wire::{self, Body, Dialect, Payload, kind};
 use super::{Action, Cluster, LinkId, LossReason, Publication};
 
-/// The delay between connection attempts. After `QUICK_DIALS` attempts `SLOW_REDIAL_MS` applies, because a node that
-/// comes back opens a connection itself.
+/// The delay between connection attempts. After `MAX_QUICK_DIAL_ATTEMPTS` attempts the longer `SLOW_REDIAL_MS` applies,
+/// because a node that comes back opens a connection itself.
 pub(super) const REDIAL_MS: u64 = 100;
 const SLOW_REDIAL_MS: u64 = 500;
 const QUICK_DIALS: u32 = 20;
@@ -43,9 +43,9 @@ pub(super) struct Bus {
     /// Whether this node has learned its IP address from a peer's connection since start-up. The saved address may be
     /// stale.
     pub knows_own_ip: bool,
-    /// The earliest time to send the whole table to a peer again.
+    /// The earliest time at which the whole node table may be sent to a peer again.
     pub full_gossip_ms: u64,
-    /// DEBUG DROP-CLUSTER-PACKET-FILTER and CLOSE-CLUSTER-LINK-ON-PACKET-DROP.
+    /// The settings of DEBUG DROP-CLUSTER-PACKET-FILTER and DEBUG CLOSE-CLUSTER-LINK-ON-PACKET-DROP.
     pub drop_filter: Option<i64>,
     pub closes_on_drop: bool,
     pub stats: Stats,
@@ -61,10 +61,10 @@ pub(super) struct Link {
     pub created_ms: u64,
     pub received_ms: u64,
     pub pinged_ms: u64,
-    /// The revision of this node's own state when the last full heartbeat was sent on the link. While it is unchanged,
-    /// short heartbeats (beats) are enough.
+    /// The revision of this node's state at the time of the last full heartbeat on this link. Short heartbeats are
+    /// enough as long as the revision is unchanged.
     pub revision: Option<u32>,
-    /// The XOR of both nodes' membership digests when the whole table was last sent.
+    /// The XOR of the two nodes' membership digests at the time when the whole node table was last sent on this link.
     pub members_difference: u32,
     /// An incomplete frame.
     pub input: Vec<u8>,
@@ -176,7 +176,7 @@ impl Cluster {
             let since_ms = sent_ms.max(link.created_ms);
             node.last_seen_ms.clamp(since_ms, since_ms + 3 * patience) + patience
         });
-        // Rounded down to a grid, so that one wake-up serves many nodes.
+        // Round the ping time down to a multiple of a tenth of the interval, so that one wake-up pings many nodes.
         let interval = self.ping_interval();
         let ping_ms = link.pinged_ms + interval;
         earlier(earlier(of_node, (give_up_ms, Step::GiveUp(id))), (ping_ms - ping_ms % (interval / 10), Step::Ping))
@@ -258,8 +258,8 @@ impl Cluster {
         self.bus.unidentified.remove(&id);
         let node = &mut self.table[key];
         (node.incoming, node.needs_meet, node.dial_ms) = (Some(id), false, 0);
-        // The peer may have ignored earlier heartbeats, and accepts light messages only on a link that it has
-        // identified.
+        // Ping the peer again, because it may have ignored earlier heartbeats. It also accepts light-header messages
+        // only on a link whose sender it has identified.
         self.ping(key, Vec::new());
         self.schedule(key);
     }

@@ -115,8 +115,9 @@ impl Cluster {
             None => Err(error_with_argument("ERR Unknown node ", word)),
             Some(MYSELF) => Err(Error::text("ERR I tried hard but I can't forget myself...")),
             key if key == self.myself().primary() => Err(Error::text("ERR Can't forget my master!")),
-            // The removal spreads only with the next heartbeats. Tools send FORGET to each node in turn, and some
-            // server versions return an error if the node is already gone.
+            // Other nodes learn of the removal only with the next heartbeats, not immediately. This is deliberate:
+            // tools send FORGET to each node in turn, and some server versions return an error if the node is already
+            // gone.
             Some(key) => {
                 self.forget(key, self.config.cluster_blacklist_ttl);
                 Ok(())

@@ -21,17 +21,20 @@ use super::table::{Key, MYSELF};
 use super::wire::{self, Body, Dialect, Header, option};
 use super::{Cluster, LinkId};
 
-/// How often a replica that suspects its primary polls the voters that do not push failure reports.
+/// How often a replica that suspects its primary polls for failure reports. It polls only the voting primaries that do
+/// not push such reports.
 const POLL_MS: u64 = 100;
 /// How long a replica waits for the offsets of the other replicas.
 const SURVEY_MS: u64 = 200;
-/// The election delay per better-ranked replica. `REDIS_DELAY_MS` is added once, because Redis replicas start late.
+/// The election delay for each replica that ranks higher than this one. `REDIS_DELAY_MS` is added once on top, because
+/// Redis replicas start their elections late.
 const RANK_MS: u64 = 1000;
 const REDIS_DELAY_MS: u64 = 500;
 /// The election delay for each other failed shard whose election comes first. Simultaneous elections in the same epoch
 /// would split the votes.
 const SHARD_RANK_MS: u64 = 50;
-/// The base delay before a contested attempt is retried. It doubles with each attempt, and jitter adds up to 100%.
+/// The base delay before an election is retried because another node used the same epoch. The delay doubles with each
+/// attempt, and jitter adds up to 100%.
 const RETRY_MS: u64 = 100;
 const MAX_DOUBLINGS: u32 = 6;
 const MIN_ATTEMPT_MS: u64 = 2000;
@@ -57,8 +60,8 @@ pub(super) struct Attempt {
     epoch: u64,
     votes: BTreeSet<NodeId>,
     number: u32,
-    /// Whether another node uses this epoch or a later one, so the votes may have gone elsewhere. Only a contested
-    /// attempt is retried at `retry_ms`, because Redis does not vote twice in a row.
+    /// Whether another node uses this epoch or a later one, so the votes may have gone to that node. The attempt is
+    /// retried at `retry_ms` only in that case, because a Redis voter does not vote twice in a row.
     is_contested: bool,
     retry_ms: u64,
     expires_ms: u64,
@@ -105,8 +108,9 @@ impl Cluster {
         self.replication.is_primary_empty && !self.has_chosen_primary
     }
 
-    /// Whether a quorum can deliver its votes. Redis votes on its own outgoing link and drops the vote if that link
-    /// does not exist yet, for example just after this node has started.
+    /// Returns whether a quorum of voters is able to send votes to this node. A Redis voter sends its vote on its own
+    /// outgoing link, and drops the vote if that link does not exist yet. This happens, for example, just after this
+    /// node has started.
     fn can_get_votes(&self) -> bool {
         let can_answer = |key: &Key| self.table[*key].dialect == Dialect::Basalt || self.table[*key].incoming.is_some();
         self.table.voters().filter(can_answer).count() >= self.table.quorum()
@@ -178,8 +182,8 @@ impl Cluster {
         others.map(|key| &self.table[*key]).filter(|node| !node.no_failover && !node.has_failed())
     }
 
-    /// Returns the number of better replicas. Ties on the offset go to Basalt, which requests votes sooner, and then to
-    /// the smaller ID.
+    /// Returns the number of replicas that rank higher than this one. The higher replication offset wins. On equal
+    /// offsets a Basalt replica wins, because it requests votes sooner, and then the smaller node ID.
     fn rank(&self, primary: Key) -> u64 {
         let mine = (self.myself().offset, true, Reverse(self.myself().id));
         self.rivals(primary)
@@ -332,7 +336,7 @@ impl Cluster {
         }
         for (candidate, epoch) in std::mem::take(&mut self.voter.unsent) {
             let Some(node) = self.table.find(&candidate).map(|key| &self.table[key]) else { continue };
-            // The request came on the incoming link, so that one is known to work.
+            // Prefer the incoming link: the vote request arrived on it, so it is known to work.
             let Some((id, link)) = self.bus.established(node.incoming.or(node.outgoing)) else { continue };
             // The header's epoch identifies the election. The current epoch may have advanced since the vote.
             let header = Header { current_epoch: epoch, ..self.header(&Body::Vote) };

@@ -21,11 +21,11 @@ use crate::slots::SLOTS;
 /// so that a replica can take over.
 const REPORT_VALIDITY: u64 = 2;
 const FAIL_DURATION: u64 = 2;
-/// Bounds on the delay, normally one node timeout, before a primary that was in a minority serves again. In that time
-/// it learns whether it has been replaced.
+/// Bounds on how long a primary waits before it serves again after it was in a minority partition. The wait is normally
+/// one node timeout, and lets the primary learn whether it has been replaced.
 const MIN_REJOIN_MS: u64 = 500;
 const MAX_REJOIN_MS: u64 = 5000;
-/// How long suspected nodes get to answer on a new link after this node leaves a minority.
+/// After this node rejoins the majority, the nodes that it suspects get this long to answer on a new link.
 const GRACE_MS: u64 = 1500;
 
 /// `cluster_state` and its inputs.

@@ -16,7 +16,8 @@ use super::table::{Key, MYSELF};
 use super::{Cluster, Interruption};
 use crate::slots::SlotSet;
 
-/// A recently claimed import. No two share a slot, which bounds their number.
+/// A slot import whose slots this node has recently claimed. No two entries share a slot, which bounds the number of
+/// entries.
 pub(super) struct FreshImport {
     source: NodeId,
     slots: SlotSet,
@@ -41,8 +42,9 @@ impl Cluster {
         std::mem::take(&mut self.interruptions).into_iter()
     }
 
-    /// Whether a node that has not answered since our restart could still act on permission that we gave before it.
-    /// Another primary could claim migrated slots, and our own replica could complete a manual failover.
+    /// Returns whether a permission that this node gave before its restart could still be used by a node that has not
+    /// answered since. Another primary could claim migrated slots, or this node's replica could complete a manual
+    /// failover.
     pub(super) fn may_have_granted(&mut self) -> bool {
         let is_silent = |(key, node): (Key, &Node)| {
             let may_act = node.is_primary() || node.primary() == Some(MYSELF);
@@ -52,7 +54,7 @@ impl Cluster {
         self.now() < expires_ms && self.table.members().any(is_silent) && !self.clock.is_due(expires_ms)
     }
 
-    /// Whether a source may still contest a claim of this node.
+    /// Returns whether the source of a recent slot import could still claim the slots back from this node.
     pub(super) fn has_contestable_import(&self) -> bool {
         let is_primary = |id| self.table.find(id).is_some_and(|key| self.table[key].is_primary());
         self.fresh_imports.iter().any(|import| import.until_ms > self.now() && is_primary(&import.source))
@@ -62,8 +64,8 @@ impl Cluster {
         self.fresh_imports.retain(|import| !import.slots.iter().any(|slot| slots.contains(slot)));
     }
 
-    /// Returns the slots in `claimed` that the node has just handed over and must not win back. Call this before
-    /// applying its claim.
+    /// Returns the slots in `claimed` that node `key` has just migrated to this node and must not win back. Call this
+    /// before applying the slot claim of that node.
     pub(super) fn contested_imports(&mut self, key: Key, claimed: &Ranges) -> Ranges {
         let (id, now_ms, mut contested) = (self.table[key].id, self.now(), Ranges::default());
         let is_contested = |slot: &u16| {
@@ -78,7 +80,7 @@ impl Cluster {
         contested
     }
 
-    /// Takes an epoch above the source's, unless this node already has one.
+    /// Raises this node's configuration epoch above that of the migration source, unless it is already higher.
     pub(super) fn outbid(&mut self, source: Key) {
         if self.table[source].config_epoch < self.myself().config_epoch {
             return;

@@ -184,8 +184,8 @@ impl Cluster {
         about.dedup();
         about.retain(|key| *key != MYSELF && Some(*key) != peer);
         let nodes = about.into_iter().filter_map(|key| self.table.get(key)).filter(|node| node.role != Role::Handshake);
-        // When the PFAIL flag is withheld, gossip about the suspected node goes only to Basalt peers, where it serves
-        // as a request for the node's address. Redis would treat such an entry as a confirmed address.
+        // While this node withholds the PFAIL flag, it gossips about a suspected node only to Basalt peers. They read
+        // the entry as a request for that node's address. Redis would read it as a confirmed address.
         let hidden_flags = if self.state.trusts_suspicions() { 0 } else { flag::PFAIL };
         let nodes = nodes.filter(|node| is_basalt || node.flags() & hidden_flags == 0);
         let ttl_s = |until_ms: u64| until_ms.saturating_sub(self.now()) / 1000;

@@ -18,7 +18,8 @@ use super::table::{Key, MYSELF};
 use super::wire::{Body, Dialect, Header, option};
 use super::{Action, Cluster, Drain};
 
-/// How much longer the primary waits than the replica, so that it is still paused when it learns of a late promotion.
+/// How much longer the primary stays paused than the replica keeps trying to fail over. The margin ensures that the
+/// primary is still paused when it learns of a late promotion.
 const PAUSE_MARGIN_MS: u64 = 1000;
 /// How often a Redis or Valkey successor is asked for its offset.
 const OFFSET_POLL_MS: u64 = 20;
@@ -32,13 +33,14 @@ pub(super) struct Handover {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ManualStep {
-    /// The primary's first step. `Pausing` and `Paused` follow.
+    /// The first step of a manual failover on the primary: wait for slot migrations. `Pausing` and `Paused` follow.
     Draining(Drain),
     Pausing,
     Paused {
         offset: u64,
     },
-    /// The replica's first step. `CatchingUp` and `Ready` follow.
+    /// The first step of a manual failover on the replica: wait for the primary's final offset. `CatchingUp` and
+    /// `Ready` follow.
     Requested,
     CatchingUp {
         offset: u64,
@@ -84,7 +86,8 @@ impl Handover {
 }
 
 impl Cluster {
-    /// Whether a planned failover of this primary has begun. No slot migration may reach its hand-over then.
+    /// Returns whether a planned failover of this primary has begun. While it runs, no slot migration may start to
+    /// transfer slot ownership.
     pub(crate) fn is_failing_over(&self) -> bool {
         self.myself().is_primary() && self.handover.manual.is_some()
     }
@@ -101,9 +104,9 @@ impl Cluster {
         (!self.has_contestable_import()).then_some(drain)
     }
 
-    /// Whether it is safe to fail over to a replica on SIGTERM. It is not if this node persists its data and the
-    /// replica does not: this node would come back as a replica, and after a restart of the whole cluster its slots
-    /// would belong to an empty primary.
+    /// Returns whether it is safe to fail over to a replica on SIGTERM. It is unsafe if this node persists its data and
+    /// the replica does not. This node would then come back as a replica, and after a restart of the whole cluster its
+    /// slots would belong to an empty primary.
     pub(crate) fn has_durable_successor(&self) -> bool {
         let Some(key) = self.best_successor().filter(|key| self.is_less_durable(*key)) else { return true };
         warn!(
@@ -273,7 +276,8 @@ impl Cluster {
             return self.may_leave();
         };
         let (Succession::CatchingUp { poll_ms }, Some(offset)) = (step, self.handover.paused_offset()) else { return };
-        // An offset beyond the end of this node's stream belongs to another history.
+        // A replica offset beyond the end of this node's stream comes from a different replication history, so it does
+        // not count.
         if (offset..=offset.max(self.myself().offset)).contains(&self.table[key].offset) {
             self.resign(key);
         } else if self.clock.is_due(poll_ms) {

@@ -41,8 +41,8 @@ pub(crate) enum Event<'a> {
     Saved(bool),
     /// The new replication state. A change is reported before any other event.
     Replication(ReplicationState),
-    /// Whether a script that holds locks is past `busy-reply-threshold`. The node cannot change its role until that
-    /// ends.
+    /// Whether a script that holds locks has run longer than `busy-reply-threshold`. The node cannot change its role
+    /// until the script ends.
     BusyScript(bool),
     /// The reply to [`Action::PauseWrites`]: the replication stream ends at this offset.
     WritesPaused { offset: u64 },
@@ -101,12 +101,12 @@ pub(crate) struct ReplicationState {
     pub offset: u64,
     /// On a replica: when it last received data from its primary. `None` if the link has never been up.
     pub primary_heard_ms: Option<u64>,
-    /// The offset up to which the append-only file is on disk, if there is one.
+    /// The replication offset up to which the append-only file is on disk. `None` if there is no append-only file.
     pub synced_offset: Option<u64>,
     pub is_loading: bool,
     /// On a replica: the replication link is down, so `offset` may belong to another history.
     pub is_link_down: bool,
-    /// On a replica: it refuses to sync from its primary, which has restarted without its data.
+    /// Whether this replica refuses to sync because its primary has restarted without its data.
     pub is_primary_empty: bool,
 }
 

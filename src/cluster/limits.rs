@@ -12,8 +12,8 @@ pub(super) const MAX_UNIDENTIFIED_LINKS: usize = 1024;
 pub(super) const MAX_FORGOTTEN: usize = 4096;
 /// The maximum size of a frame with a published message from a known node. A longer frame closes the link.
 pub(super) const MAX_FRAME_BYTES: usize = (1 << 30) + MAX_CONTROL_FRAME_BYTES;
-/// The maximum size of any other frame: enough for gossip about all nodes, the blacklist and all slots open. A longer
-/// frame closes the link.
+/// The maximum size of a frame that carries no published message. It is enough for gossip about all nodes, the whole
+/// blacklist and a migration state for every slot. A longer frame closes the link.
 pub(super) const MAX_CONTROL_FRAME_BYTES: usize = 4 << 20;
 /// The maximum length of a name. Longer names are truncated.
 pub(super) const MAX_NAME_BYTES: usize = 255;

@@ -54,7 +54,8 @@ const ROUND_MS: u64 = 1000;
 const START_DELAY_MS: u64 = 2000;
 /// The effective minimum of `cluster-node-timeout`. It matches Redis, which checks for silent nodes every 100 ms.
 const MIN_NODE_TIMEOUT_MS: u64 = 100;
-/// About 24 days. Deadlines are multiples of the node timeout, and must not overflow.
+/// The effective maximum of `cluster-node-timeout`, about 24 days. Deadlines are multiples of the node timeout, and
+/// must not overflow.
 const MAX_NODE_TIMEOUT_MS: u64 = i32::MAX as u64;
 
 /// Returns the effective node timeout.
@@ -72,7 +73,7 @@ pub(crate) struct Cluster {
     config: Config,
     table: Table,
     current_epoch: u64,
-    /// The slots that this node, or on a replica its primary, is migrating or importing key by key.
+    /// The slots that are being migrated or imported key by key. On a replica, these are the slots of its primary.
     open_slots: OpenSlots,
     fresh_imports: Vec<fresh_claims::FreshImport>,
     /// Events that abort migrations and have not been taken by the driver. At most two per node.
@@ -88,7 +89,7 @@ pub(crate) struct Cluster {
     orphan: Option<(NodeId, u64)>,
     replication: ReplicationState,
     has_busy_script: bool,
-    /// See [`Cluster::has_chosen_primary`].
+    /// Whether this node must sync from its primary even if that primary is empty. See [`Cluster::has_chosen_primary`].
     has_chosen_primary: bool,
     /// This node's values for the [`wire::Mark`] in its messages: a random ID of this process, and a counter of state
     /// changes.
@@ -311,7 +312,7 @@ impl Cluster {
         self.primary_endpoint().map(|(host, port)| PrimaryAddress { host: host.to_owned(), port })
     }
 
-    /// Compares with [`Self::primary_address`] without allocating.
+    /// Returns whether `address` equals [`Self::primary_address`], without allocating.
     pub(crate) fn has_primary_at(&self, address: Option<&PrimaryAddress>) -> bool {
         self.primary_endpoint() == address.map(|address| (address.host.as_str(), address.port))
     }

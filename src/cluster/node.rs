@@ -100,9 +100,9 @@ pub(super) enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
     Ok,
-    /// PFAIL: this node cannot reach it.
+    /// PFAIL: the local node cannot reach this peer.
     Suspected,
-    /// FAIL: a majority of the voters could not reach it.
+    /// FAIL: a majority of the primaries with slots could not reach this peer.
     Failed {
         since_ms: u64,
     },
@@ -134,7 +134,8 @@ pub(super) struct Node {
 
     pub outgoing: Option<LinkId>,
     pub incoming: Option<LinkId>,
-    /// Whether to greet the node with MEET. Cleared when it connects, which shows that it knows this node.
+    /// Whether the first message to this peer must be MEET instead of PING. Cleared when the peer connects, which shows
+    /// that it knows the local node.
     pub needs_meet: bool,
     /// Connection attempts since the node's last answer. `dial_ms` is the earliest time for the next attempt.
     pub dials: u32,
@@ -148,7 +149,8 @@ pub(super) struct Node {
     pub refused_since_ms: Option<u64>,
     /// Failure reports: the voters that cannot reach the node, and when each reported it.
     pub reports: BTreeMap<Key, u64>,
-    /// The deadline of the node's current entry in the timer heap. Other entries are stale.
+    /// The deadline of this node's current entry in the timer heap. Heap entries for this node with any other deadline
+    /// are stale.
     pub timer_ms: u64,
 }
 

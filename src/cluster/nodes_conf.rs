@@ -40,12 +40,12 @@ impl Cluster {
         let mut vars = format!("vars currentEpoch {} lastVoteEpoch {}", self.current_epoch, self.voter.last_epoch);
         for (key, node) in self.table.members() {
             let Profile { hostname, human_name, .. } = node.profile();
-            // The port before the `@` is always the plain one.
+            // The port before the `@` is always the non-TLS port.
             let (port, tls_port) = (self.port(node, false), self.port(node, true));
             let mut address =
                 format!("{}:{port}@{},{hostname},tls-port={tls_port}", node.address.ip, node.address.bus_port);
             if !human_name.is_empty() {
-                // Redis rejects a colon here.
+                // Redis rejects a colon in the node name.
                 address += &format!(",nodename={}", human_name.replace(':', "_"));
             }
             address += &format!(",shard-id={}", self.table[self.table.primary_or_self(key)].shard);
@@ -155,7 +155,7 @@ impl Cluster {
                 "client-tcp-port" => profile.client_port = value.parse().ok()?,
                 "client-tls-port" => profile.client_tls_port = value.parse().ok()?,
                 "availability-zone" => profile.zone = clean_name(value.as_bytes()),
-                // A field of a later version.
+                // Ignore unknown fields, which a later server version may have written.
                 _ => {}
             }
         }

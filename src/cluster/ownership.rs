@@ -24,14 +24,16 @@ impl Cluster {
         if let Some(primary) = &header.primary {
             return self.learn_replica(sender, self.table.find(primary), header);
         }
-        // A replica that becomes a primary without slots has been reset, unless it names the same shard. A claim with
-        // slots is evaluated against the sender's old shard.
+        // If a replica becomes a primary without slots, it has been reset and is in a new shard, unless its heartbeat
+        // names the same shard ID. If the sender claims slots, the claim is evaluated first, against the sender's old
+        // shard.
         if header.slots.is_empty() {
             self.learn_shard(sender, heartbeat.shard.or(self.table[sender].is_replica().then_some(header.sender)));
         }
         self.apply_claim(sender, header.config_epoch, &header.slots);
         self.learn_shard(sender, heartbeat.shard);
-        // While a replica may be taking over, a new epoch of this node could outrank the one that the replica wins.
+        // Do not take a new epoch during a manual failover: it could outrank the epoch that the replica is about to
+        // win.
         let may_take_epoch = self.handover.paused_offset().is_none();
         if may_take_epoch {
             self.finish_released_imports(sender);
@@ -72,8 +74,8 @@ impl Cluster {
             if let Some(primary) = primary {
                 info!("Node {} is now a replica of node {}", self.table[sender], self.table[primary]);
             }
-            // The header repeats the new primary's claim. Waiting for the claim itself would leave the slots without an
-            // owner for a moment.
+            // The sender's header repeats the slot claim of its new primary, so apply that claim here. Waiting for the
+            // new primary's own message would leave the slots without an owner for a moment.
             if let Some(heir) = primary.filter(|key| *key != MYSELF && self.table[sender].is_voter()) {
                 if is_my_primary {
                     self.follow_as_sub_replica(heir);
@@ -102,8 +104,9 @@ impl Cluster {
         self.follow(primary);
     }
 
-    /// Resolves a cycle in which this node and its primary replicate each other, because one crashed before its
-    /// promotion was saved. The node to which the other attributes the greater epoch becomes the primary.
+    /// Resolves a cycle in which this node and its primary are replicas of each other. That happens if one of them
+    /// crashed before its promotion was saved. Each node has a configuration epoch on record for the other, and the
+    /// node with the greater recorded epoch becomes the primary.
     fn resolve_cycle(&mut self, primary: Key, header: &Header) {
         let other = &self.table[primary];
         if (header.config_epoch, self.myself().id) > (other.config_epoch, other.id) {
@@ -156,7 +159,7 @@ impl Cluster {
         }
     }
 
-    /// Assigns the claimed slots to the node. Returns those that this node or its primary has lost.
+    /// Assigns the claimed slots to node `key`. Returns the slots that this node, or its primary, has lost as a result.
     fn transfer_slots(&mut self, key: Key, epoch: u64, slots: &Ranges) -> Ranges {
         let mut lost = Ranges::default();
         if self.table[key].slots == *slots && self.table.unclaimed.is_empty() {
@@ -197,8 +200,8 @@ impl Cluster {
         self.table[key].shard == self.myself().shard
     }
 
-    /// Handles the loss of slots of this node or its primary to `heir`. If they were the last, this node may become a
-    /// replica of `heir`.
+    /// Handles the loss of slots from this node, or from its primary, to the node `heir`. If no slots remain, this node
+    /// may become a replica of `heir`.
     pub(super) fn shard_lost_slots(&mut self, heir: Key) {
         if self.table[self.table.primary_or_self(MYSELF)].is_voter() {
             return;
@@ -211,7 +214,7 @@ impl Cluster {
         }
     }
 
-    /// After a failover at the other end of an open slot, continues the migration with the new primary.
+    /// Continues key-by-key slot migrations with the new primary after the peer shard has failed over.
     fn redirect_open_slots(&mut self, primary: Key) {
         let new = &self.table[primary];
         for (slot, (_, other)) in &mut self.open_slots {
@@ -241,8 +244,8 @@ impl Cluster {
         }
     }
 
-    /// Sends UPDATE if the header assigns `claimant` a slot whose owner has a greater epoch. Returns whether it was
-    /// sent.
+    /// Sends UPDATE if the header claims a slot for `claimant` although the slot's owner has a greater epoch. Returns
+    /// whether UPDATE was sent.
     pub(super) fn correct_claim(&mut self, link: LinkId, claimant: Key, header: &Header) -> bool {
         let foreign = header.slots.without(&self.table[claimant].slots);
         let mut owners = foreign.iter().filter_map(|slot| self.table.claimant(slot));
@@ -344,8 +347,8 @@ impl Cluster {
     }
 
     pub(super) fn change_role(&mut self, role: Role) {
-        // The successor in a manual failover had all of this node's data. If it turns out empty, it has lost that data
-        // and must not be copied.
+        // A primary that steps down in a manual failover has given its successor all of its data. If the successor
+        // later turns out to be empty, it has lost that data, and this node must not sync from it.
         let is_hand_over = self.handover.paused_offset().is_some()
             && matches!(role, Role::Replica(Some(key)) if self.is_in_my_shard(key));
         self.has_chosen_primary |= self.myself().role != role && !is_hand_over;
@@ -368,8 +371,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a primary without working replicas, if this node should migrate to it. The candidate is the replica with
-    /// the smallest ID among those whose primaries have the most replicas.
+    /// Returns a primary without working replicas, if this replica should migrate to it. Only one replica migrates:
+    /// among the replicas of the primaries with the most replicas, the one with the smallest ID.
     fn orphan_to_migrate_to(&self) -> Option<Key> {
         let table = &self.table;
         let count = |primary: &Node| primary.replicas.iter().filter(|key| !table[**key].has_failed()).count();

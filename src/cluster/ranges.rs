@@ -11,7 +11,8 @@ pub(super) const BITMAP_BYTES: usize = SLOTS as usize / 8;
 pub(super) struct Ranges(Vec<(u16, u16)>);
 
 impl Ranges {
-    /// Returns `None` unless the pairs of first and last slot satisfy the invariant.
+    /// Builds a set from pairs of first and last slot. Returns `None` unless the ranges are sorted, lie below
+    /// [`SLOTS`], and neither overlap nor touch.
     pub(super) fn checked(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
         let is_valid = pairs.iter().all(|&(first, last)| first <= last && last < SLOTS)
             && pairs.windows(2).all(|two| two[0].1 + 1 < two[1].0);

@@ -96,7 +96,8 @@ impl Cluster {
     }
 
     fn on_beat(&mut self, link: LinkId, kind: u16, offset: u64) {
-        // Close the link. The peer identifies itself on a new one.
+        // A short heartbeat does not name its sender. If the link is not identified, close it, so that the peer
+        // identifies itself on a new link.
         let Some(sender) = self.sender_on(link) else { return self.close(link) };
         self.mark_seen(sender);
         self.table[sender].offset = offset;
@@ -162,7 +163,8 @@ impl Cluster {
         self.pong(link, Vec::new());
     }
 
-    /// Records the link's dialect. Returns whether it is newer than was assumed.
+    /// Records the protocol dialect of the link's peer. Returns whether that dialect is newer than the one assumed so
+    /// far.
     fn learn_dialect(&mut self, link: LinkId, dialect: Dialect) -> bool {
         self.bus.links.get_mut(&link).is_some_and(|link| std::mem::replace(&mut link.dialect, dialect) < dialect)
     }
@@ -214,7 +216,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a newer heartbeat of the sender has arrived before this one, on the other link.
+    /// Returns whether this heartbeat was overtaken by a newer one from the same sender on the other link.
     fn is_outdated(&self, sender: Key, header: &Header) -> bool {
         let node = &self.table[sender];
         match (node.mark, header.mark) {

@@ -28,8 +28,8 @@ pub(super) struct Table {
     nodes: Slab<Node>,
     keys: HashMap<NodeId, Key>,
     owners: Vec<Key>,
-    /// Slots that their owners have stopped claiming. Clients are still redirected to the owner, but any other claim
-    /// wins.
+    /// Slots that their owners have stopped claiming. Clients are still redirected to the old owner, but a claim from
+    /// any other node wins the slot.
     pub unclaimed: Ranges,
     suspected: BTreeSet<Key>,
     failed: BTreeSet<Key>,

@@ -204,8 +204,8 @@ impl Cluster {
     }
 
     pub(super) fn write_shards(&self, viewer: &Viewer, out: &mut Writer<'_>) {
-        // Each voter heads an entry. A primary without slots, such as one that was replaced, is listed with the voter
-        // of its shard.
+        // Each primary with slots starts an entry of the reply. A primary without slots, such as one that was replaced,
+        // is listed in the entry with the same shard ID.
         let mut heads: BTreeMap<NodeId, Key> = self.table.voters().map(|key| (self.table[key].shard, key)).collect();
         let mut shards: BTreeMap<Key, Vec<Key>> = BTreeMap::new();
         for (key, _) in self.table.members() {

@@ -32,7 +32,7 @@ impl Address {
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     known: BTreeMap<String, IpAddr>,
-    /// An address has changed since [`Names::take_changed`] was called.
+    /// Whether an address has changed since [`HostNameCache::take_changed`] was last called.
     changed: bool,
     /// `resolve-hostnames`: host names are accepted as well as IP addresses.
     pub resolve: bool,

@@ -43,7 +43,8 @@ impl Sentinel {
         self.set_time(now_ms);
         let before = self.actions.len();
         let result = self.execute(args, out);
-        // Most commands are repeated messages from other Sentinels, which change nothing.
+        // Skip this unless the command had an effect. Most commands are periodic messages from other Sentinels and
+        // change nothing.
         if self.unsaved || self.actions.len() > before {
             self.run_due_work();
         }
@@ -260,7 +261,7 @@ impl Sentinel {
 
     // Other Sentinels
 
-    /// IS-MASTER-DOWN-BY-ADDR ip port epoch candidate
+    /// Handles `SENTINEL IS-MASTER-DOWN-BY-ADDR ip port epoch candidate`.
     fn is_primary_down_by_addr(&mut self, args: &Args<'_>) -> Result<ReplyState, Error> {
         let port = parse_i64(args.get(3)).ok_or(NOT_AN_INTEGER)?;
         let epoch = parse_i64(args.get(4)).ok_or(NOT_AN_INTEGER)?;

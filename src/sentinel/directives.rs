@@ -152,7 +152,8 @@ impl Sentinel {
             }
             ("known-slave" | "known-replica", [host, port]) => {
                 let address = Address::new(host, port.parse().map_err(|_| "Invalid port number.")?);
-                // Names that were unresolved at first may have been saved as the same address.
+                // Skip duplicates. Two replicas whose host names were not resolved at first may have been saved with
+                // the same address.
                 if !group.replicas.contains_key(&self.names.host_port(&address)) {
                     self.add_replica(group, address);
                 }
@@ -178,7 +179,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Starts monitoring a group. Errors have the texts of the `monitor` directive.
+    /// Starts monitoring a group. The error texts are those that the `monitor` directive reports.
     pub(super) fn monitor(&mut self, name: &str, address: Address, quorum: u32) -> Result<(), &'static str> {
         if self.groups.contains_key(name) {
             return Err("Duplicate master name.");

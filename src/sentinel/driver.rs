@@ -195,7 +195,8 @@ impl Watcher {
     /// Saves any unsaved state. Returns whether the state is on disk.
     fn save(&mut self) -> bool {
         let mut is_saved = true;
-        // Once its vote is on disk, a Sentinel may be elected immediately, which changes the state again.
+        // Loop, because a save can change the state again: once its own vote is on disk, a Sentinel may be elected
+        // immediately.
         while self.machine.take_unsaved() {
             let began_ms = self.now_ms();
             is_saved = self.store.save(&self.config, &self.machine.directives());

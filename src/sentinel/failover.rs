@@ -64,15 +64,15 @@ pub(super) struct Failover {
     pub request: Option<Request>,
     /// The progress of a planned failover in which the primary is healthy and hands over its role.
     pub hand_over: Option<HandOver>,
-    /// The primary was sent CLIENT PAUSE and has not refused it.
+    /// Whether the primary was sent CLIENT PAUSE and has not refused it.
     pub is_paused: bool,
-    /// The number of INFO commands sent before the current step of the failover. Replies to those cannot show the
-    /// step's effect.
+    /// The number of INFO commands sent before the current step of the failover. The replies to these commands are too
+    /// old to show the effect of the step.
     pub infos_before: u64,
     /// The name of the replica chosen for promotion.
     pub promoted: Option<String>,
-    /// When this Sentinel last started a failover or voted for another Sentinel. The next attempt waits twice the
-    /// failover timeout from then.
+    /// When this Sentinel last started a failover or voted for another Sentinel. The next attempt starts no earlier
+    /// than twice the failover timeout after this time.
     pub attempted_ms: Option<u64>,
     /// Scheduled start of the next failover, while the primary is down.
     pub start_ms: Option<u64>,
@@ -106,11 +106,11 @@ const MAX_DELAY_MS: u64 = 1000;
 const UNSAVED_PAUSE_MS: u64 = 5000;
 /// Interval at which a Redis Sentinel reconnects to an unreachable primary.
 const REDIS_RECONNECT_MS: u64 = 1000;
-/// The times within that interval at which a promotion may start, so that it is announced well before the next
-/// reconnect.
+/// The part of a Redis Sentinel's reconnect interval in which a promotion may start. The promotion is then announced
+/// well before that Sentinel's next reconnect.
 const REDIS_READY_MS: std::ops::Range<u64> = 600..850;
-/// For how many intervals after the loss of the primary the reconnect times are predictable. Each reconnect can add up
-/// to 100 ms of drift.
+/// The number of reconnect intervals, after the loss of the primary, during which a Redis Sentinel's reconnect times
+/// are predictable. Each reconnect can add up to 100 ms of drift.
 const REDIS_PERIODS_IN_STEP: u64 = 3;
 /// With at least this `down-after-milliseconds`, a Redis Sentinel always reaches a new primary in time.
 const REDIS_SAFE_DOWN_AFTER_MS: u64 = 1500;
@@ -188,8 +188,8 @@ impl Sentinel {
         true
     }
 
-    /// Returns a random start delay, scaled so that one Sentinel is likely to lead the others by the duration of a
-    /// vote.
+    /// Returns a random delay before the election starts. Its range is wide enough that one Sentinel is likely to
+    /// collect its votes before another Sentinel starts.
     fn start_delay_ms(&mut self, group: &Group) -> u64 {
         let links = group.sentinels.values().filter_map(|sentinel| self.links.get(&sentinel.link));
         let round_trip_ms = links.map(|link| link.round_trip_ms).max().unwrap_or(0);
@@ -292,12 +292,12 @@ impl Sentinel {
         }
     }
 
-    /// Returns whether, after a promotion now, Redis Sentinels would connect to the new primary before they mark it
-    /// down.
+    /// Returns whether a promotion at this moment would let Redis Sentinels connect to the new primary before they mark
+    /// it down.
     ///
     /// A Redis Sentinel keeps its reconnect schedule when the primary changes, and counts the wait for its next attempt
-    /// as downtime of the new primary. It also marks the old primary down right at a reconnect attempt, so an immediate
-    /// promotion would make that wait a whole interval.
+    /// as downtime of the new primary. It marks the old primary down just after a reconnect attempt. An immediate
+    /// promotion would therefore make it wait for a whole reconnect interval.
     fn are_redis_sentinels_ready(&mut self, group: &Group) -> bool {
         let links = &self.links;
         let is_redis = |other: &Instance| links.get(&other.link).is_some_and(|link| link.is_up() && !link.is_basalt);
@@ -368,7 +368,8 @@ impl Sentinel {
         // Announce before any CLIENT KILL. The kill also disconnects other Sentinels, and a Redis Sentinel that has
         // just reconnected waits a second before it connects again.
         self.announce(group);
-        // A stalled old primary receives this when it resumes, before it can accept any write.
+        // Demote the old primary too. If it is stalled, it receives the command when it resumes, before it can accept
+        // any write.
         self.send_replica_of(&group.settings, &group.primary, Some(&to));
         self.end_pause(group);
     }
@@ -410,7 +411,7 @@ impl Sentinel {
             // One node may be known by two names.
             replica.reconf == Reconf::Done || replica.down_since.is_some() || names.same(&replica.address, &target)
         };
-        // If the new primary is down, this failover waits for its timeout and then makes way for the next one.
+        // If the new primary is down, this failover ends only at its timeout. The next failover can start after that.
         if !(is_late || is_empty || !is_down && group.replicas.values().all(is_done)) {
             return;
         }
@@ -463,7 +464,7 @@ impl Sentinel {
         let failover = &mut group.failover;
         failover.stage = None;
         if failover.request.take().is_some() && group.vote.as_ref() == Some(&self.identity.id) {
-            // The operator's attempt must not delay a failover if the primary fails next.
+            // A manual failover that was aborted must not delay an automatic failover if the primary fails later.
             failover.attempted_ms = None;
         }
     }
@@ -535,8 +536,8 @@ impl Sentinel {
             let name = replica.name.clone();
             replica.reset_as(Kind::Replica, name);
             replica.follows_since = now_ms;
-            // The next failover may promote the old primary again, so the time spent in its earlier role must not
-            // count.
+            // Restart the role timer. The next failover may promote the old primary again, and the time that it spent
+            // in its earlier role must not count then.
             replica.role_since = now_ms;
         }
         for replica in group.replicas.values() {
@@ -566,8 +567,8 @@ impl Sentinel {
         old.reset_as(Kind::Replica, name.clone());
         if let Some(link) = self.links.get_mut(&group.primary.link) {
             link.owner = Owner::Primary { group: group.name.clone() };
-            // The leader has just reached the node. An earlier outage whose end this Sentinel has not seen yet must not
-            // count.
+            // Restart the down timer, because the failover leader has just reached this node. An earlier outage must
+            // not count, even if this Sentinel has not seen it end.
             link.silent_since = link.silent_since.map(|_| self.clock.now_ms);
             link.refused_since = None;
             link.retry_ms = self.clock.now_ms;

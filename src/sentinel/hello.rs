@@ -12,7 +12,7 @@ pub(crate) const CHANNEL: &str = crate::pubsub::SENTINEL_CHANNEL;
 const MAX_EPOCH: u64 = 1 << 62;
 const MAX_ID: usize = 40;
 
-/// Whether this can be the run ID of a Sentinel.
+/// Returns whether `text` is a valid run ID for a Sentinel.
 pub(crate) fn is_id(text: &str) -> bool {
     (1..=MAX_ID).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }

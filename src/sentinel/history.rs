@@ -3,16 +3,18 @@
 /// The replication IDs from INFO (`master_replid`, `master_replid2`) and their offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
-    /// Empty for a node that reports none (Redis before 4.0). Such nodes count as one history.
+    /// The replication ID. It is empty for a node that reports none (Redis before 4.0), and all such nodes count as
+    /// sharing one history.
     pub id: String,
     pub offset: u64,
-    /// The history that this one branched off at a promotion, and the offset of the branch.
+    /// The replication ID before the last promotion, and the offset at which the ID changed.
     pub parent: Option<(String, u64)>,
 }
 
 impl History {
-    /// The offset up to which this node has the stream of `reference`, which may have grown since it was reported.
-    /// `None` if the histories are unrelated.
+    /// Returns the offset up to which this node has the same replication stream as `reference`, or `None` if the
+    /// histories are unrelated. The current offset of `reference` is no limit, because its stream may have grown since
+    /// it was reported.
     pub(super) fn shared_with(&self, reference: &History) -> Option<u64> {
         let shared = self.parts(self.offset).flat_map(|(id, end)| {
             reference.parts(u64::MAX).filter(move |(other, _)| *other == id).map(move |(_, other)| other.min(end))
@@ -25,7 +27,8 @@ impl History {
         self.parts(self.offset).any(|(id, end)| id == other.id && end >= other.offset)
     }
 
-    /// The IDs with their last offsets; the current one ends at `end`.
+    /// Returns the current and the previous replication ID, each with its last offset. `end` is used as the last offset
+    /// of the current ID.
     fn parts(&self, end: u64) -> impl Iterator<Item = (&str, u64)> {
         let parent = self.parent.as_ref().map(|(id, branch)| (id.as_str(), *branch));
         std::iter::once((self.id.as_str(), end)).chain(parent)

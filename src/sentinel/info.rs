@@ -12,7 +12,7 @@ pub(super) enum Role {
 }
 
 impl Role {
-    /// The word in replies and events, which clients match on.
+    /// Returns the role's name in replies and events. Clients match on this text.
     pub(super) fn name(self) -> &'static str {
         match self {
             Role::Primary => "master",
@@ -32,9 +32,9 @@ pub(super) struct Report {
     /// How long the link to the primary has been down.
     pub link_down_ms: u64,
     pub priority: Option<u64>,
-    /// `slave_repl_offset`.
+    /// The value of `slave_repl_offset` in INFO.
     pub offset: u64,
-    /// `master_repl_offset`.
+    /// The value of `master_repl_offset` in INFO.
     pub stream_offset: u64,
     pub history: History,
     pub announced: bool,
@@ -47,7 +47,7 @@ pub(super) struct Report {
     pub refuses_sync: bool,
     /// The node's own FAILOVER command is in progress.
     pub is_failing_over: bool,
-    /// `None` if the report has no keyspace section.
+    /// Whether the node has any keys. `None` if the INFO reply has no keyspace section.
     pub has_keys: Option<bool>,
     /// The process has loaded no keys from its files. Clients may have written some since.
     pub started_empty: bool,
@@ -80,7 +80,7 @@ impl Report {
                 "master_repl_offset" => report.stream_offset = value.parse().unwrap_or(0),
                 "master_replid" => report.history.id = value.to_owned(),
                 "master_replid2" => parent = Some(value.to_owned()),
-                // The first offset after the branch; -1 without one.
+                // This field is the first offset after the replication ID changed, or -1 if the ID has not changed.
                 "second_repl_offset" => branch = value.parse::<u64>().ok().map(|first| first.saturating_sub(1)),
                 "loading" | "async_loading" => report.is_loading |= value == "1",
                 "slave_read_only" => report.is_writable = value == "0",
@@ -104,7 +104,8 @@ impl Report {
     }
 }
 
-/// `slave0:ip=127.0.0.1,port=6380,state=online,...`, or from very old nodes `slave0:127.0.0.1,6380,online`.
+/// Parses a replica's address from an INFO line such as `slave0:ip=127.0.0.1,port=6380,state=online,...`. Very old
+/// nodes send `slave0:127.0.0.1,6380,online`.
 fn replica(name: &str, value: &str) -> Option<Address> {
     let number = name.strip_prefix("slave")?;
     if number.is_empty() || !number.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -14,7 +14,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The word in replies and events, which clients match on.
+    /// Returns the name of this kind of instance in replies and events. Clients match on this text.
     pub(super) fn name(self) -> &'static str {
         match self {
             Kind::Primary => "master",
@@ -43,7 +43,7 @@ pub(super) struct Opinion {
     pub replied_ms: u64,
     /// When the last request was sent. Its reply may still be in flight.
     pub asked_ms: Option<u64>,
-    /// The Sentinel that received its vote in `leader_epoch`.
+    /// The ID of the Sentinel that the other Sentinel voted for in `leader_epoch`.
     pub leader: Option<String>,
     pub leader_epoch: u64,
 }
@@ -61,7 +61,7 @@ pub(super) struct Instance {
     /// When the instance was last sent a hello message.
     pub hello_sent_ms: Option<u64>,
 
-    // Nodes only
+    // Fields used only for primaries and replicas
     /// When INFO was last requested. `info_ms` is when it was last received.
     pub info_asked_ms: Option<u64>,
     pub info_ms: Option<u64>,
@@ -87,7 +87,7 @@ pub(super) struct Instance {
     pub is_promoted: bool,
     pub reconf: Reconf,
 
-    // Sentinels only
+    // Fields used only for Sentinels
     pub hello_ms: u64,
     pub opinion: Opinion,
 }

@@ -66,7 +66,7 @@ pub(crate) enum Owner {
         group: String,
         name: String,
     },
-    /// Looked up by run ID in every group.
+    /// Another Sentinel. Its entry in each group is found by run ID.
     Sentinel {
         run_id: String,
     },
@@ -85,9 +85,10 @@ pub(crate) struct Link {
     pub pending: VecDeque<Pending>,
     /// The local address of the connection, at which others can reach this Sentinel.
     pub own_ip: Option<String>,
-    /// Since when a valid reply is outstanding: the first ping without one, or the loss of the connection.
+    /// The time since which the instance has been unresponsive. This is the time of the first ping without a valid
+    /// reply, or of the loss of the connection.
     pub silent_since: Option<u64>,
-    /// Since when connections have been refused, which means that the host is up but the process is gone.
+    /// The time since which connections have been refused. A refusal means that the host is up but the process is gone.
     pub refused_since: Option<u64>,
     pub pinged_ms: Option<u64>,
     /// Time of the last reply to a ping. `good_ms` is the time of the last valid one.
@@ -104,7 +105,8 @@ pub(crate) struct Link {
     pub failures: u32,
     /// The command connection uses the host name's last known address, without a lookup.
     pub uses_last_address: bool,
-    /// Consecutive reports from the primary that listed another replica at the same address.
+    /// The number of consecutive INFO replies in which the primary listed another replica whose host name resolves to
+    /// this link's address.
     pub collisions: u32,
     /// At least one instance on this link is marked down.
     pub seems_down: bool,
@@ -169,7 +171,7 @@ impl Link {
         }
     }
 
-    /// Whether one of its connections is missing.
+    /// Returns whether any connection that this link needs is not established.
     pub(crate) fn is_disconnected(&self) -> bool {
         let is_subscribed = matches!(self.hellos, State::Up { .. }) || matches!(self.owner, Owner::Sentinel { .. });
         !(self.is_up() && is_subscribed)

@@ -3,6 +3,11 @@
 //! [`Sentinel`] is a state machine without sockets or a clock. It takes events with the current time, and returns
 //! actions and its next wake-up time. [`driver`] connects it to the executor.
 //!
+//! Tilt mode (TILT) is entered and left in this file. The Sentinel enters it (`+tilt`) when an event or a command
+//! arrives more than `tilt-trigger` (2 s by default) after the scheduled wake-up, for example because the process was
+//! stalled. It leaves the mode (`-tilt`) once `tilt-period` (30 s by default) has passed without another such delay. In
+//! between it keeps monitoring, but marks no instance down and advances no failover except a planned hand-over.
+//!
 //! Invariants
 //! - Each epoch has at most one leader: a Sentinel votes once per epoch, and saves its vote before revealing it.
 //! - Every Sentinel adopts the primary with the highest configuration epoch.
@@ -131,7 +136,7 @@ pub(crate) enum Action {
 /// The severity of an event, which decides where it is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Level {
-    /// Also passed to the notification script.
+    /// Logged as a warning, published, and passed to the notification script.
     Warning,
     Notice,
     /// Only logged, at debug level.
@@ -173,7 +178,7 @@ const MAX_SLEEP_MS: u64 = 1000;
 /// This Sentinel's ID, announced address and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// Empty until it is loaded or generated.
+    /// This Sentinel's run ID. Empty until it is loaded or generated.
     pub id: String,
     pub announce_ip: Option<String>,
     pub announce_port: Option<u16>,
@@ -185,7 +190,7 @@ pub(crate) struct Identity {
     pub requirepass: Option<String>,
 }
 
-/// SIMULATE-FAILURE: when to crash.
+/// The points in a failover at which SENTINEL SIMULATE-FAILURE makes this process crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Crashes {
     after_election: bool,
@@ -203,7 +208,8 @@ pub(crate) struct Sentinel {
     /// a given step of a failover.
     infos_requested: u64,
     clock: Clock,
-    /// Start of tilt mode. Time has jumped, so timeouts cannot be trusted.
+    /// The time at which tilt mode was entered, or `None` outside it. In tilt mode the clock has jumped, so timeouts
+    /// cannot be trusted.
     tilt_since: Option<u64>,
     /// Number of times tilt mode was entered.
     tilts: u64,
@@ -374,7 +380,7 @@ impl Sentinel {
         }
     }
 
-    /// Closes both connections. They are reopened later.
+    /// Closes the link's command connection and its hello connection. Both are reopened later.
     fn disconnect(&mut self, id: LinkId) {
         self.close(id, Line::Commands);
         self.close(id, Line::Hellos);

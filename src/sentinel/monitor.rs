@@ -21,8 +21,8 @@ const RETRY_MS: u64 = 50;
 const CONNECT_TIMEOUT_MS: u64 = 2000;
 /// The shortest time between two pings.
 const MIN_PING_MS: u64 = 50;
-/// Minimum number of pings to a primary per `down-after-milliseconds`, if that is at least 400 ms. The timeout starts
-/// at the first unanswered ping.
+/// The minimum number of pings sent to a primary within `down-after-milliseconds`, provided that this setting is at
+/// least 400 ms. Frequent pings speed up detection, because the timeout starts at the first unanswered ping.
 const PINGS_PER_TIMEOUT: u64 = 8;
 /// INFO interval for a node that is changing its role or primary.
 const RECONF_INFO_MS: u64 = 100;
@@ -31,7 +31,7 @@ const URGENT_INFO_MS: u64 = 1000;
 /// How long all nodes are polled at the short INFO interval after a vote. The vote may be for a planned failover, in
 /// which roles change although no node is down.
 const AFTER_VOTE_MS: u64 = 3 * MAX_HAND_OVER_MS;
-/// How long hello messages to a primary are suspended after it has blocked one.
+/// How long no hello messages are sent to a primary after a write pause there has blocked a hello message.
 const HELLO_PAUSE_MS: u64 = 5000;
 
 impl Sentinel {
@@ -115,11 +115,11 @@ impl Sentinel {
         }
     }
 
-    /// Returns whether the node has recently blocked a hello message, as it blocks every PUBLISH while writes are
+    /// Returns whether the node has recently blocked a hello message. A node blocks every PUBLISH while its writes are
     /// paused.
     ///
-    /// Pings queue up after that message, so the connection is replaced. A node that is really unresponsive does not
-    /// answer on the new connection either.
+    /// Pings would queue up after the blocked message, so this function also closes the connection, to be replaced by a
+    /// new one. A node that is really unresponsive does not answer on the new connection either.
     fn holds_hellos(&mut self, settings: &Settings, id: LinkId) -> bool {
         let now_ms = self.clock.now_ms;
         let Some(link) = self.links.get_mut(&id) else { return false };
@@ -259,8 +259,8 @@ impl Sentinel {
             link.refused_since = if refused { link.refused_since.or(Some(now_ms)) } else { None };
         }
         if let Some(since_ms) = working_since {
-            // Only this connection may have ended, so reconnect immediately. The rate limit covers a peer that closes
-            // each connection right after replying.
+            // The connection was working, so the instance may still be up: reconnect immediately. The minimum interval
+            // prevents a busy loop with a peer that closes each connection right after replying.
             link.retry_ms = now_ms.max(since_ms + RETRY_MS);
             link.failures = 0;
         } else if link.refused_since.zip(refused_after_ms).is_some_and(|(since, after_ms)| now_ms < since + after_ms) {
@@ -415,8 +415,8 @@ impl Sentinel {
         let is_replica = is_primary && instance.role == Role::Replica && {
             let is_followed =
                 |node: &Instance| instance.report.primary.as_ref().is_some_and(|of| self.names.same(of, &node.address));
-            // A primary that replicates a node outside the group gets more time: that node may be a new primary that
-            // only another Sentinel knows so far.
+            // If the primary replicates a node outside the group, wait longer before marking it down. That node may be
+            // a new primary that only another Sentinel knows so far.
             let is_in_group = is_followed(instance) || group.replicas.values().any(is_followed);
             let is_abandoned = is_in_group && !group.failover.has_promoted();
             let wait_ms = if is_abandoned { ABANDONED_MS } else { settings.down_after_ms + 2 * self.periods.info_ms };

@@ -3,7 +3,7 @@
 /// Upper limit of any period: far above practical values, but low enough that sums of times cannot overflow.
 pub(super) const MAX_PERIOD_MS: u64 = 1 << 40;
 
-/// All values are in milliseconds.
+/// Sentinel's intervals and timeouts, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Periods {
     pub info_ms: u64,

@@ -25,12 +25,13 @@ use super::vote::Tally;
 use super::{Level, Sentinel};
 use crate::resp::reply::Reply;
 
-/// How long a failover that needs no votes waits for them.
+/// How long a manual failover waits for votes before it proceeds without them.
 const VOTES_WAIT_MS: u64 = 500;
 /// A failover without votes picks its epoch from a range that is reserved for its Sentinel. This is the size of each
 /// range.
 const EPOCH_RANGE: u64 = 1000;
-/// How long the leader waits for the reports of all replicas. An old report can only lead to a slower hand-over.
+/// How long the leader waits for fresh INFO replies from all replicas. The wait is short, because choosing a replica
+/// from an old reply can only slow the hand-over down.
 const REPORT_WAIT_MS: u64 = 500;
 /// Maximum time that writes are paused for a lagging replica.
 pub(super) const MAX_HAND_OVER_MS: u64 = 10_000;
@@ -46,7 +47,7 @@ pub(super) enum Request {
     Planned,
     /// `SENTINEL FAILOVER name COORDINATED`.
     Coordinated,
-    /// `SENTINEL FAILOVER name FORCE`: at once, with whatever the replica has.
+    /// `SENTINEL FAILOVER name FORCE`: promotes a replica immediately, even if it lacks some writes.
     Forced,
 }
 
@@ -72,8 +73,8 @@ fn hand_over_ms(group: &Group) -> u64 {
 }
 
 impl Sentinel {
-    /// Returns whether a planned failover proceeds without a majority. It needs no votes, but collects them where it
-    /// can, so that its epoch is unique.
+    /// Returns whether a manual failover should proceed without a majority of votes. Such a failover does not need
+    /// votes, but first tries to collect them, because a majority makes its epoch unique.
     pub(super) fn proceeds_without_votes(&mut self, group: &mut Group, count: &Tally) -> bool {
         let is_over = count.outstanding == 0 || self.clock.is_due(group.failover.stage_since + VOTES_WAIT_MS);
         if !is_over {
@@ -85,7 +86,8 @@ impl Sentinel {
             }
             return false;
         }
-        // Pick an epoch far from those of elections, in the range that this Sentinel's rank by ID assigns to it.
+        // Pick an epoch far above those that elections use. Each Sentinel has its own range of such epochs, determined
+        // by its position in ID order.
         let rank = group.sentinels.keys().filter(|id| **id < self.identity.id).count() as u64;
         let voters = group.sentinels.len() as u64 + 1;
         let range = (self.epoch / EPOCH_RANGE + 2).next_multiple_of(voters) + rank;
@@ -98,7 +100,8 @@ impl Sentinel {
         true
     }
 
-    /// Whether the primary's process is gone, or it is down and no Sentinel within reach disagrees.
+    /// Returns whether the primary is lost. That is the case if it refuses connections, if a quorum agrees that it is
+    /// down, or if this Sentinel sees it down and no reachable Sentinel disagrees.
     pub(super) fn is_primary_lost(&self, group: &Group) -> bool {
         let link = |instance: &Instance| self.links.get(&instance.link);
         let is_gone = link(&group.primary).is_some_and(|link| link.refused_since.is_some());
@@ -146,14 +149,15 @@ impl Sentinel {
         // The primary compares strings, so use the form (name or IP address) in which it lists the replica.
         let listed = group.primary.report.replicas.iter().find(|listed| self.names.same(listed, &replica.address));
         let host = listed.map_or_else(|| self.names.announced_host(&replica.address), |listed| listed.host.clone());
-        // The command's own timeout covers the case that this Sentinel dies.
+        // Pass a TIMEOUT, so that the primary aborts the FAILOVER by itself if this Sentinel dies.
         let (port, timeout) = (replica.address.port.to_string(), (2 * hand_over_ms(group)).to_string());
         self.instance_event(Level::Notice, "+failover-state-wait-promotion", group, replica, "");
         self.enter(group, Stage::WaitPromotion);
         self.take_step(group, HandOver::Delegated, "FAILOVER", &["TO", &host, &port, "TIMEOUT", &timeout]);
     }
 
-    /// Sends a command to the primary, and asks both nodes for the reports that show its effect.
+    /// Sends a hand-over command to the primary. Then requests INFO from the primary and the chosen replica, to see the
+    /// command's effect.
     fn take_step(&mut self, group: &mut Group, step: HandOver, command: &str, arguments: &[&str]) {
         let words = [&[group.settings.command_name(command)], arguments].concat();
         let asked = Pending::HandOver { group: group.name.clone(), epoch: group.failover.epoch, step };
@@ -182,9 +186,9 @@ impl Sentinel {
             (HandOver::Paused, Reply::Error(error)) => {
                 info!("The primary of {} does not pause writes ({error}): making it read-only", group.name);
                 group.failover.is_paused = false;
-                // Redis before 6.2 disconnects its replicas when it is fenced, and discards what it has not sent them.
-                // So disconnect the clients first: the stream drains while they reconnect. That version's CLIENT PAUSE
-                // cannot be used, because it would block the fencing command too.
+                // Disconnect the clients before fencing, so that the replication stream drains while they reconnect.
+                // Redis before 6.2 disconnects its replicas when it becomes a replica, and discards any unsent writes.
+                // Its CLIENT PAUSE is no alternative, because it would also block the fencing command.
                 self.take_step(group, HandOver::ClientsKilled, "CLIENT", &["KILL", "TYPE", "normal"]);
             }
             (HandOver::ClientsKilled, _) => self.fence(group),
@@ -193,7 +197,7 @@ impl Sentinel {
                 self.cancel_hand_over(group, error);
             }
             (HandOver::Fenced, Reply::Simple(text)) if text.contains("Already connected") => {
-                // Another leader owns the fence and the pause, so do not lift them.
+                // Another Sentinel has already fenced and paused the primary, so do not undo either step.
                 (group.failover.hand_over, group.failover.is_paused) = (None, false);
                 self.cancel_hand_over(group, "another Sentinel is handing over");
             }
@@ -262,8 +266,8 @@ impl Sentinel {
         }
     }
 
-    /// Advances a hand-over even in tilt mode, because it blocks writes and its safety does not depend on the clock.
-    /// Waits one hello period first, to receive any messages that were missed.
+    /// Advances a hand-over even in tilt mode, because the hand-over blocks writes and its safety does not depend on
+    /// the clock. Waits one hello period first, to receive any messages that were missed.
     pub(super) fn advance_hand_over_in_tilt(&mut self, group: &mut Group, tilt_since: u64) {
         if let Some(step) = group.failover.hand_over.filter(|_| group.failover.is_handing_over())
             && self.clock.is_due(tilt_since + self.periods.publish_ms)

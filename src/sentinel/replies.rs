@@ -22,8 +22,8 @@ const HELLO_PERIODS: u64 = 4;
 /// node's CONFIG REWRITE.
 const TURN_MS: u64 = 2000;
 
-/// Maximum replicas per group, and below it maximum Sentinels. Both exceed any real deployment and bound forged
-/// reports.
+/// The maximum number of replicas, and of Sentinels, per group. Both limits exceed any real deployment, and bound the
+/// state that forged reports can create.
 pub(super) const MAX_REPLICAS: usize = 1000;
 const MAX_SENTINELS: usize = 100;
 
@@ -249,8 +249,8 @@ impl Sentinel {
         let name = self.names.host_port(&address);
         let link = self.new_link(Owner::Replica { group: group.name.clone(), name: name.clone() }, &address);
         let replica = Instance::new(Kind::Replica, name.clone(), address, link, self.clock.now_ms);
-        // This replaces a replica whose host name used to resolve to this address. The primary lists that replica again
-        // under its new address.
+        // The new entry may replace a replica whose host name once resolved to this address. That replica is added
+        // again when the primary lists it under its new address.
         if let Some(moved) = group.replicas.insert(name.clone(), replica) {
             self.release_link(moved.link);
         }
@@ -301,7 +301,8 @@ impl Sentinel {
             || self.clock.is_due(since_ms + wait_ms) && replica.was_up_for(wait_ms, self.clock.now_ms)
     }
 
-    /// Returns whether a majority has confirmed the known primary well after `since_ms`.
+    /// Returns whether a majority of the Sentinels has confirmed the current primary by hello messages. Only messages
+    /// received at least a quarter of a hello period after `since_ms` count.
     fn is_confirmed(&self, group: &Group, since_ms: u64) -> bool {
         let confirms = |sentinel: &&Instance| sentinel.hello_ms > since_ms + self.periods.publish_ms / 4;
         let voters = group.sentinels.len() + 1;

@@ -12,12 +12,13 @@ use super::info::Role;
 use super::instance::Instance;
 use super::link::Link;
 
-/// How long after an empty restart the data is looked for on other nodes, which may be restarting too.
+/// How long Sentinel looks for a node that still has the data after the primary has restarted empty. The other nodes
+/// may be restarting too.
 const SEARCH_MS: u64 = 10_000;
 
-/// If the primary is empty but this Sentinel has not seen it restart, a node that has data is not pointed at it for
-/// this many `failover-timeout` periods. A Sentinel that has seen the restart may have to wait two periods before it
-/// starts a failover.
+/// The number of `failover-timeout` periods to wait before making a node with data replicate an empty primary. This
+/// applies if this Sentinel did not see the primary restart. Another Sentinel that did see the restart may need two
+/// periods before it can start a failover.
 const DOUBT_PERIODS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,8 +78,8 @@ impl Group {
         self.primary.has_restarted_empty() && self.replicas.values().any(|node| node.has_data_lost_by(&self.primary))
     }
 
-    /// Whether the chosen replica has lost its data since the report by which it was chosen: it has restarted empty,
-    /// or has copied the empty primary while another node still has the data.
+    /// Returns whether the replica chosen for promotion has lost its data since it was chosen. Either it has restarted
+    /// empty, or it has synced from the empty primary while another node still has the data.
     pub(super) fn has_chosen_lost_data(&self, chosen: &Instance) -> bool {
         chosen.has_restarted_empty() || self.has_primary_lost_data() && !chosen.has_data_lost_by(&self.primary)
     }
@@ -110,8 +111,8 @@ impl Sentinel {
         }
     }
 
-    /// Returns whether other nodes may sync from `primary`: its current process has reported, and has not lost its
-    /// data.
+    /// Returns whether other nodes may sync from `primary`. This requires an INFO reply on the current connection, and
+    /// that the primary has not lost its data in a restart.
     pub(super) fn may_be_copied(&self, primary: &Instance) -> bool {
         let is_current = |link: &Link| link.up_since().is_some_and(|since_ms| primary.info_ms >= Some(since_ms));
         self.links.get(&primary.link).is_some_and(is_current) && primary.restart == Restart::None

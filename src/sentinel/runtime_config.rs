@@ -33,7 +33,7 @@ fn words(args: &Args<'_>, from: usize) -> Vec<String> {
 }
 
 impl Sentinel {
-    /// SENTINEL SET name option value ...
+    /// Handles `SENTINEL SET name option value ...`.
     pub(super) fn set(&mut self, args: &Args<'_>) -> Result<ReplyState, Error> {
         let all = words(args, 2);
         let Some((name, mut rest)) = all.split_first() else { return Err(Error::Syntax) };
@@ -88,7 +88,7 @@ impl Sentinel {
         Ok(())
     }
 
-    /// SENTINEL CONFIG GET pattern ... | SET parameter value ...
+    /// Handles `SENTINEL CONFIG GET pattern ...` and `SENTINEL CONFIG SET parameter value ...`.
     pub(super) fn config(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<ReplyState, Error> {
         if args.is(2, "get") {
             let patterns: Vec<&[u8]> = args.iter_from(3).collect();
@@ -170,7 +170,7 @@ impl Sentinel {
         }
     }
 
-    /// SENTINEL DEBUG [period milliseconds ...]
+    /// Handles `SENTINEL DEBUG [period milliseconds ...]`.
     pub(super) fn debug(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<(), Error> {
         if args.len() == 2 {
             let periods = self.periods.named();

@@ -25,10 +25,12 @@ const REPORT_WAIT_MS: u64 = 5000;
 /// The quality of a node's data, best first. It takes precedence over `replica-priority`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
-    /// Already promoted, with at least as much data as any replica. Clients may have written to it since.
+    /// The node is already a primary, and has at least as much data as any replica. Clients may have written to it
+    /// since its promotion.
     TookOver,
     Follows,
-    /// Its data is about to be replaced by a full sync, in progress or expected from a primary that restarted empty.
+    /// The node's data is about to be replaced by a full sync. The sync is either in progress, or expected because the
+    /// primary has restarted empty.
     Syncing,
     Unrelated,
     Empty,
@@ -109,13 +111,13 @@ impl Sentinel {
     /// Returns whether the node's reply to this step's INFO is outstanding and can still be expected.
     pub(super) fn is_report_awaited(&self, group: &Group, node: &Instance) -> bool {
         let may_answer = self.links.get(&node.link).is_some_and(|link| link.refused_since.is_none() && !link.is_busy);
-        // A primary that still answers can be marked down for reporting the wrong role.
+        // A primary may be marked down only because it reports the wrong role. In that case it still answers INFO.
         let is_there = node.down_since.is_none() || node.kind == Kind::Primary && self.is_responsive(node);
         may_answer && is_there && !self.has_reported(group, node)
     }
 
-    /// Returns whether the node's report was requested in this step of the failover, and its process is still
-    /// connected.
+    /// Returns whether the node has answered an INFO that was sent in the current failover step, and has stayed
+    /// connected since.
     pub(super) fn has_reported(&self, group: &Group, node: &Instance) -> bool {
         let up_since = self.links.get(&node.link).and_then(|link| link.up_since());
         node.report_number > group.failover.infos_before && up_since.is_some_and(|since| node.info_ms >= Some(since))
@@ -154,7 +156,8 @@ impl Sentinel {
             && node.info_ms.is_some_and(|at_ms| now_ms - at_ms <= info_ms)
     }
 
-    /// Ranks by standing, then by priority, then by offset, then by run ID.
+    /// Returns the best replica to promote. Candidates are ranked by the quality of their data, then by priority, then
+    /// by offset, then by run ID.
     fn best_candidate<'a>(&self, group: &'a Group, is_wanted: impl Fn(&Instance) -> bool) -> Option<Candidate<'a>> {
         let is_good = |node: &&Instance| self.is_eligible(group, node) && !node.report.is_loading && is_wanted(node);
         let nodes: Vec<&Instance> = group.replicas.values().filter(is_good).collect();
@@ -204,14 +207,14 @@ impl Sentinel {
         group.primary.history.as_ref().filter(is_shared).or_else(furthest)
     }
 
-    /// Whether the old primary should get its role back: it has become a replica without a successor, as in an
-    /// interrupted hand-over, and no replica has more data.
+    /// Returns whether the old primary should be made a primary again. That is the case if it has become a replica
+    /// without a successor, as in an interrupted hand-over, and no replica has more data.
     fn keeps_primary(&self, group: &Group, best: Option<&Candidate<'_>>) -> bool {
         let Group { primary, replicas, failover, .. } = group;
         let report = &primary.report;
         let was_handing_over = self.is_fenced(primary) || report.is_failing_over;
-        // Check the state of the node that it follows, not its link status: the link is also down during a full sync
-        // from a healthy primary.
+        // Check the state of the node that the old primary replicates. The link status alone is not enough, because the
+        // link is also down during a full sync from a healthy primary.
         let follows_no_primary = replicas.values().any(|node| {
             let is_followed = report.primary.as_ref().is_some_and(|of| self.names.same(&node.address, of));
             is_followed && (node.down_since.is_some() || node.role == Role::Replica)
@@ -234,8 +237,8 @@ impl Sentinel {
     /// Gives the primary its role back.
     fn restore_primary(&mut self, group: &mut Group) {
         if self.send_replica_of(&group.settings, &group.primary, None) {
-            // An unreachable Sentinel may know of a failover to another node. The newer epoch keeps it from undoing
-            // this.
+            // Raise the configuration epoch. An unreachable Sentinel may know of a failover to another node, and the
+            // newer epoch stops it from demoting this primary again.
             group.config_epoch = group.failover.epoch;
             self.unsaved = true;
             self.instance_event(Level::Warning, "+convert-to-master", group, &group.primary, "");

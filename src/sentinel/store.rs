@@ -20,7 +20,8 @@ const HEAD: &str = "# What this Sentinel has to remember. It is written by itsel
 /// Directives that are saved even if the configuration has them too. For all others the configuration takes precedence.
 const ALWAYS_SAVED: [&str; 6] =
     ["myid", "current-epoch", "config-epoch", "leader-epoch", "known-replica", "known-sentinel"];
-/// Replaces `monitor` for a configured group. It records the primary's address without adding a group.
+/// The directive that the state file uses instead of `monitor` for a group defined in the configuration. It records the
+/// primary's address without adding a group.
 const PRIMARY: &str = "known-primary";
 
 #[derive(Clone, Debug, Default)]

@@ -17,11 +17,12 @@ use super::link::Pending;
 use super::{Level, Sentinel};
 use crate::resp::reply::Reply;
 
-/// Short interval for asking Sentinels that do not agree yet. They usually detect the same failure slightly later.
+/// The short interval at which Sentinels are asked again while they do not yet agree that the primary is down. They
+/// usually detect the same failure slightly later.
 const ASK_SOON_MS: u64 = 50;
-/// How long the short interval applies after the primary was marked down.
+/// How long after the primary was marked down the other Sentinels are asked at the short interval.
 const SOON_MS: u64 = 1000;
-/// Number of ask periods for which an opinion stays valid.
+/// The number of `ask-period` intervals for which another Sentinel's reply to IS-MASTER-DOWN-BY-ADDR stays valid.
 const OPINION_PERIODS: u64 = 5;
 
 /// The largest jump in the epoch that is accepted in one step.
@@ -89,7 +90,8 @@ impl Sentinel {
         }
     }
 
-    /// Returns whether `epoch` is plausible. Accepting any number could raise the epoch to a value that others refuse.
+    /// Returns whether `epoch` is at most [`MAX_EPOCH_JUMP`] above the current epoch. Without this limit, one message
+    /// could raise the epoch to a value that other Sentinels reject.
     pub(super) fn is_plausible_epoch(&self, epoch: u64) -> bool {
         epoch <= self.epoch + MAX_EPOCH_JUMP
     }

@@ -30,8 +30,9 @@ struct Layout {
     ends: Vec<u16>,
     /// The pinned slots and their shards, in ascending order.
     pins: Vec<(u16, usize)>,
-    /// Derived from `ends` and `pins`: the end and shard of each maximal run of slots with one owner. `first_runs`
-    /// holds the run of each group's first slot.
+    /// The maximal runs of consecutive slots with one owner, each as its exclusive end and its shard. They are derived
+    /// from `ends` and `pins`. `first_runs` is a lookup table: for each group of slots, the index of the run that
+    /// contains the group's first slot.
     runs: Vec<(u16, u16)>,
     first_runs: [u16; GROUPS],
 }
@@ -63,7 +64,8 @@ impl SlotMap {
         ends.filter(|ends| ends.last() == Some(&SLOTS)).map(|ends| SlotMap::new(ends, Vec::new()))
     }
 
-    /// Returns this map with additional (slot, shard) pins. If a slot has several pins, the first new one applies.
+    /// Returns this map with additional pins, each a slot and the shard that it is assigned to. A new pin replaces an
+    /// existing pin for the same slot. If `pins` repeats a slot, its first entry applies.
     pub fn with_pins(&self, pins: impl IntoIterator<Item = (u16, usize)>) -> SlotMap {
         let mut pins: Vec<_> = pins.into_iter().chain(self.layout.pins.iter().copied()).collect();
         assert!(pins.iter().all(|(slot, shard)| *slot < SLOTS && *shard < self.shards));

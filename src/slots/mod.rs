@@ -17,8 +17,8 @@ pub const SLOT_BITS: u32 = 14;
 
 const POLYNOMIAL: u16 = 0x1021;
 
-/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes, so that eight bytes take one step of eight
-/// independent lookups.
+/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes. This lets the CRC process eight bytes per step,
+/// with eight independent lookups.
 static TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {
@@ -82,8 +82,8 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hashed_part(key)) & (SLOTS - 1)
 }
 
-/// Returns the slot of all keys that match a glob pattern, if there is only one. That holds if the pattern has no
-/// special character, or a complete hash tag before the first one.
+/// Returns the slot shared by all keys that match a glob pattern, or `None` if they can be in different slots. They
+/// share a slot if the pattern has no special character, or has a complete hash tag before its first special character.
 pub fn slot_of_pattern(pattern: &[u8]) -> Option<u16> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     (literal.len() == pattern.len() || hashed_part(literal).len() < literal.len()).then(|| slot_of(literal))

@@ -21,7 +21,7 @@ pub struct Topology {
     /// direction.
     pub migrating: BTreeMap<u16, NodeIndex>,
     pub importing: BTreeMap<u16, NodeIndex>,
-    /// `cluster_state:fail`.
+    /// Whether the cluster is down (`cluster_state:fail`).
     pub is_down: bool,
 }
 

@@ -32,21 +32,21 @@ use crate::types::value::ValueRef;
 
 /// The amount of unsent output at which the snapshot waits for the target.
 const WINDOW_BYTES: usize = 512 << 10;
-/// A part ends with the slot in which it reaches this size. Reading that much takes a shard a fraction of a
-/// millisecond.
+/// Once a snapshot part reaches this size, it ends at the next slot boundary. A shard reads this much in a fraction of
+/// a millisecond.
 const PART_BYTES: usize = 64 << 10;
 /// The size at which a part ends even inside a slot.
 const MAX_PART_BYTES: usize = 4 * PART_BYTES;
 /// The maximum number of stale keys per request.
 const REPAIR_KEYS: usize = 1024;
-/// The number of repair rounds without progress after which writes are paused.
+/// Writes are paused after this many rounds of resending stale keys have failed to reduce their number.
 const FUTILE_REPAIRS: u32 = 4;
 
 type Key = Box<[u8]>;
 
 /// The keys that a shard is asked to read for the next part.
 pub(crate) enum PartRequest {
-    /// The keys from position `from` up to the end of `last_slot` at most.
+    /// The keys from position `from` onwards. The part may end early, and never extends beyond `last_slot`.
     Range {
         from: u64,
         last_slot: u16,
@@ -149,11 +149,11 @@ pub(crate) struct Feed {
     cursor: Option<u64>,
     reading: Reading,
     stale: BTreeSet<(u16, Key)>,
-    /// The lowest number of stale keys since repairs began. `futile_repairs` counts the rounds that have not lowered
-    /// it.
+    /// The lowest number of stale keys since resending began. `futile_repairs` counts the rounds of resending that have
+    /// not lowered this number.
     fewest_stale: usize,
     futile_repairs: u32,
-    /// Batches from `next_number` on.
+    /// The journal batches that have not been processed yet, starting at `next_number`.
     journal: BTreeMap<u64, LogBatch>,
     next_number: u64,
     /// The bytes held in `journal` and `stale`.

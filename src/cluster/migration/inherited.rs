@@ -17,7 +17,7 @@ use crate::commands::options::slot;
 use crate::resp::Args;
 use crate::slots::SlotSet;
 
-/// A record about slots in the replication stream.
+/// A record in the replication stream that announces a slot import or a removal of keys.
 #[derive(Clone, Copy)]
 pub(crate) enum Note {
     /// Lists all slots that are being imported atomically, replacing the previous list.
@@ -55,7 +55,7 @@ const MAX_IMPORTS: usize = 1024;
 /// The length of the name prefix that identifies an import.
 const NAME_BYTES: usize = 64;
 
-/// Whether a PING or CLUSTER command in a replication stream is a note about slots.
+/// Returns whether a PING or CLUSTER command in a replication stream announces a slot import or a removal of keys.
 pub(crate) fn is_note(args: &Args<'_>) -> bool {
     args.opt(1).is_some_and(|word| Note::parse(word).is_some() || word.eq_ignore_ascii_case(b"syncslots"))
 }

@@ -21,10 +21,10 @@ pub(crate) const OUT_OF_MEMORY: &str = "Ran out of memory (OOM) during slot impo
 const ACK_INTERVAL_MS: u64 = 1000;
 /// How long the target waits for its replicas to receive the last writes, while the source is paused.
 const FINAL_REPLICATION_MS: u64 = 200;
-/// The maximum time that one tick deducts from the wait for the target's claim. A long gap means that the process was
-/// suspended, and a claim may still be unread on the bus.
+/// The maximum time that one tick deducts from the source's wait for the target to claim the slots. A longer gap
+/// between ticks means that the process was suspended, so the claim may have arrived without being read yet.
 const MAX_TICK_MS: u64 = 200;
-/// How long the cluster must be up again before the source stops waiting for the target's claim.
+/// After the cluster has been down, the source waits at least this much longer for the target to claim the slots.
 const REJOIN_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,8 +172,8 @@ impl Timeouts {
 pub(crate) struct Job {
     /// The job's name on both nodes.
     pub name: String,
-    /// The ID shown by CLUSTER MIGRATION. Equals `name`, unless the target had to answer IMPORT before the source chose
-    /// a name.
+    /// The ID shown by CLUSTER MIGRATION. It equals `name`, except when the target had to reply to CLUSTER MIGRATION
+    /// IMPORT before the source had chosen a name.
     pub id: String,
     pub direction: Direction,
     pub slots: SlotSet,

@@ -27,7 +27,8 @@
 //!   writes than `client-output-buffer-limit replica` allows. The target then removes the keys it has received. A
 //!   promoted replica of the target and a target that restarts from its append-only file remove them too
 //!   ([`Inherited`]).
-//! - A planned failover of either side that begins during the hand-over waits for its outcome ([`Job::delays`]).
+//! - A planned failover of either side that begins during the hand-over waits for its outcome
+//!   ([`Job::delays_failover`]).
 //! - The pause blocks all writes on the source, normally for milliseconds. Before the grant it lasts at most
 //!   `cluster-manual-failover-timeout`.
 //! - After the grant the source cannot know whether the target has claimed the slots, so it stays paused even if the

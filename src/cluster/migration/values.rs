@@ -34,7 +34,8 @@ pub(super) fn write_key(
         ValueRef::Str(StrRef::Inline(text)) => set(text),
         ValueRef::Str(StrRef::Shared(text)) => set(text),
         ValueRef::Object(object) if rdb::is_large(object) => return Some(freeze(object.clone())),
-        // Redis and Valkey have different RDB types for fields that expire, but the same commands.
+        // Send a hash with expiring fields as commands. Redis and Valkey use different RDB types for such a hash, but
+        // accept the same commands.
         ValueRef::Object(object @ Object::Hash(hash)) if hash.earliest_expiry().is_some() => {
             freeze(object.clone()).write_all(out)
         }
@@ -109,7 +110,8 @@ impl Frozen {
                 *cursor = set.scan(*cursor, PIECE_ELEMENTS, |member| command.push(member));
                 *cursor != 0
             }
-            // Commands cannot reproduce all of these values' state.
+            // Use RESTORE, because ordinary commands cannot recreate the full state of a stream or of a set with
+            // expiring members.
             Object::Set(_) | Object::Stream(_) => {
                 write_restore(out, db, key, ValueRef::Object(object), expire_at_ms);
                 return false;

@@ -37,7 +37,8 @@ struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     Key(u64),
-    /// A note that the slot's keys are being removed or imported. Any later entry of the slot ends it.
+    /// A marker that the slot's keys are being removed or imported. Any later log entry for the same slot cancels the
+    /// marker.
     Note,
     /// Removes all keys of the slot.
     Flush,
@@ -62,7 +63,7 @@ enum Message {
 struct Side {
     job: Job,
     peer: usize,
-    /// The phase whose step is running, and when it stops waiting for replicas.
+    /// The migration phase whose step is running, and the time at which that step stops waiting for replicas.
     awaited: Option<(Phase, u64)>,
     ticked_ms: u64,
     is_closed: bool,
@@ -73,14 +74,16 @@ struct Node {
     log: Vec<Entry>,
     synced: usize,
     synced_ms: u64,
-    /// This node's unconfirmed writes: the log length after each, and its index in `writes`.
+    /// This node's unconfirmed writes. Each entry holds the log length after the write, and the write's index in
+    /// `writes`.
     unconfirmed: VecDeque<(usize, usize)>,
-    /// The end time of the full sync for which the node has flushed its data.
+    /// The time at which the current full sync ends. The node has already flushed its data for that sync.
     loads_until_ms: Option<u64>,
     /// Whether the node has restarted without data and has not synced any since.
     is_blank: bool,
     reported: Option<ReplicationState>,
-    /// The topology that the node serves by. `version` is the machine's incarnation, revision and health at that time.
+    /// The topology that the node uses to serve clients. `version` holds the state machine's incarnation, revision and
+    /// cluster state from when the topology was built.
     topology: Topology,
     version: Option<(u32, u32, bool)>,
     removals: Vec<(u16, u64)>,
@@ -193,7 +196,7 @@ impl Deployment {
         self.writer_of(MOVED_SLOT).is_some_and(|host| host % SHARDS == 1)
     }
 
-    /// Asserts, at rest, that the owners have the writes that must survive.
+    /// Asserts that each slot's owner has the writes that must survive. Call this once all operations have ended.
     pub(super) fn check_keys(&self, must_survive: impl Fn(&Write) -> bool) {
         for slot in 0..SLOTS {
             let keys = self.keys(self.writer_of(slot).expect("an owner"), slot);
@@ -202,7 +205,7 @@ impl Deployment {
         }
     }
 
-    /// Asserts, at rest, that no primary has keys of another primary's slots.
+    /// Asserts that no primary has keys of another primary's slots. Call this once all operations have ended.
     pub(super) fn check_no_leftovers(&self) {
         for host in (0..self.nodes.len()).filter(|host| self.primary_of(*host).is_none()) {
             for slot in (0..SLOTS).filter(|slot| self.writer_of(*slot) != Some(host)) {
@@ -219,7 +222,8 @@ impl Deployment {
             if self.is_awake(host) {
                 self.follow_topology(host);
                 self.drive_job(host);
-                // As in the driver, a removal starts before the pause of a failover that waited for its migration.
+                // Start key removals before a waiting failover pauses writes. The production driver uses the same
+                // order.
                 self.remove_keys(host);
                 self.drain(host);
                 self.replicate(host);
@@ -328,7 +332,8 @@ impl Deployment {
         }
     }
 
-    /// Whether the slot's last entry at or after index `from` is a note.
+    /// Returns whether the slot's last log entry at or after index `from` is a [`Change::Note`], which marks an
+    /// unfinished removal or import.
     fn has_open_note(&self, host: usize, slot: u16, from: usize) -> bool {
         let last = self.nodes[host].log[from..].iter().rfind(|entry| entry.slot == slot);
         last.is_some_and(|entry| entry.change == Change::Note)
@@ -350,7 +355,7 @@ impl Deployment {
             && node.log.last().is_none_or(|last| self.nodes[primary].log.get(node.log.len() - 1) == Some(last))
     }
 
-    /// Whether all online replicas have the log up to that length.
+    /// Returns whether all online replicas of `primary` have at least `length` log entries.
     fn replicas_have(&self, primary: usize, length: usize) -> bool {
         let online = (0..self.nodes.len()).filter(|host| self.primary_of(*host) == Some(primary));
         online.filter(|host| self.follows(*host, primary)).all(|host| self.nodes[host].log.len() >= length)
@@ -455,7 +460,7 @@ impl Deployment {
         if is_failing_over || self.nodes[host].is_stopping {
             self.handle(host, Input::SteppingDown);
         }
-        // One message per tick, so that a fault can come between any two.
+        // Handle one message per tick, so that a fault can be injected between any two messages.
         if self.nodes[host].inbox.front().is_some_and(|(arrives_ms, _)| *arrives_ms <= self.world.now_ms)
             && let Some((_, message)) = self.nodes[host].inbox.pop_front()
         {

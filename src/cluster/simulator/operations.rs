@@ -12,12 +12,13 @@ const SOURCE_REPLICA: usize = SOURCE + SHARDS;
 const TARGET_REPLICA: usize = TARGET + SHARDS;
 
 const QUICK_MS: u64 = 200;
-/// Longer than the start delay of a restarted primary, but too short for a failover.
+/// A stall duration that is longer than the start delay of a restarted primary, but too short to cause a failover.
 const STALL_MS: u64 = NODE_TIMEOUT_MS * 5 / 8;
-/// Long enough for a failover.
+/// An outage duration that is long enough to cause a failover.
 const LONG_MS: u64 = NODE_TIMEOUT_MS * 3 / 2;
 
-/// After each change, ticks last 1 ms for this long. Otherwise they last `IDLE_TICK_MS`.
+/// For this long after each state change, the simulation advances in ticks of 1 ms. At other times a tick lasts
+/// `IDLE_TICK_MS`.
 const BUSY_MS: u64 = 40;
 const IDLE_TICK_MS: u64 = 50;
 const MAX_HISTORY_MS: u64 = 20 * NODE_TIMEOUT_MS;
@@ -125,7 +126,8 @@ fn run(seed: u64, hosts: usize, operation: Act, faults: &[Act], step: usize) -> 
     }
     let may_lose_writes = pending.is_empty() && faults.iter().any(|fault| fault.may_lose_writes());
     history.deployment.check_keys(|write| write.is_confirmed || !may_lose_writes);
-    // A crash can lose the note of a removal like any other unconfirmed write.
+    // Leftover keys are allowed after a crash, because the log record of a key removal can be lost like any other
+    // unconfirmed write.
     if !may_lose_writes {
         history.deployment.check_no_leftovers();
     }

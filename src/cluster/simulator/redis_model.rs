@@ -11,7 +11,8 @@ use crate::types::rng::Rng;
 const TICK_MS: u64 = 100;
 const HEADER_BYTES: usize = 2256;
 const ENTRY_BYTES: usize = 104;
-/// A replica asks for votes after 500 to 1000 ms, and notices FAIL and the end of that delay at its next tick.
+/// The mean duration of a Redis election. A replica asks for votes after a delay of 500 to 1000 ms. It notices the FAIL
+/// state, and the end of that delay, only at its next tick.
 const MEAN_ELECTION_MS: u64 = 750 + TICK_MS;
 
 struct Model {

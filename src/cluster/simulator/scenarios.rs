@@ -184,7 +184,7 @@ fn a_promotion_that_was_not_saved_is_recovered() {
 
 #[test]
 fn the_names_of_meet_suffice_when_all_addresses_change() {
-    // First to each other's addresses, then to unused ones.
+    // The hosts first move to each other's addresses, and in the second run to unused addresses.
     for shift in [1, 100] {
         let mut world = formed(12);
         (0..12).for_each(|host| world.kill(host));

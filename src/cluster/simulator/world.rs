@@ -30,9 +30,11 @@ pub(super) struct Host {
     /// Whether the process is suspended, as by SIGSTOP.
     pub is_stalled: bool,
     pub offset: u64,
-    /// On a replica: its primary has restarted without data, and no primary has been chosen since.
+    /// Whether this replica refuses to sync because its primary has restarted without data. Cleared when a primary is
+    /// chosen again.
     pub refuses_primary: bool,
-    /// Whether the machine has chosen a primary, which is then copied even if it is empty.
+    /// Whether the state machine has explicitly chosen a primary. The host then syncs from that primary even if it is
+    /// empty.
     pub has_chosen_primary: bool,
     pub are_writes_paused: bool,
     pub may_leave: bool,
@@ -82,13 +84,13 @@ pub(super) struct World {
     pub announces_names: bool,
     pub loss_percent: usize,
     pub max_save_ms: usize,
-    /// Whether nodes.conf is generated. Off if it is never read again, because at 1000 nodes that takes most of the
-    /// time.
+    /// Whether nodes.conf is generated. Tests that never read the file turn this off, because generating it takes most
+    /// of the run time at 1000 nodes.
     pub writes_files: bool,
     /// Whether the caller runs slot migrations, and therefore reports [`Event::Drained`] itself.
     pub has_migrations: bool,
-    /// Whether bus messages wait until a change is saved, as in the driver. Off models a disk slower than the driver's
-    /// limit.
+    /// Whether bus messages are held back until a state change is saved, as the production driver does. `false` models
+    /// a disk that is slower than the driver is willing to wait for.
     pub holds_bus: bool,
     /// The IDs of the nodes created by [`World::populate`].
     pub ids: Vec<NodeId>,
@@ -331,7 +333,7 @@ impl World {
             return;
         }
         if self.hosts[to].is_stalled || self.hosts[to].side != self.hosts[from].side {
-            // An attempt to connect is left to time out.
+            // Drop a connection attempt, so that it times out. Other messages are held for later delivery.
             if !matches!(delivery.message, Message::Connect(_)) {
                 self.held.push_back(delivery);
             }

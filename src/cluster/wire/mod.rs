@@ -31,13 +31,15 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 const PREFIX_BYTES: usize = 16;
 const IP_BYTES: usize = 46;
-/// The reserved header bytes before the mark. Redis and Valkey allocate new fields from this end.
+/// The number of reserved header bytes before Basalt's [`Mark`]. They stay unused, because Redis and Valkey add new
+/// fields at the start of the reserved area.
 const RESERVED_BYTES: usize = 14;
-/// The mark's signature. Its last byte is the version of the compact form. Nodes with different versions use the
-/// standard form with each other.
+/// The signature that identifies a Basalt node in the reserved header bytes. The last byte is the version of the
+/// compact message format. Nodes with different versions use the standard format with each other.
 const MARK: &[u8; 4] = b"BSL1";
 
-/// With more ranges than this, the bitmap is shorter, so the compact form uses it too.
+/// The maximum number of slot ranges that a compact message lists. With more ranges a bitmap is shorter, and is sent
+/// instead.
 const MAX_LISTED_RANGES: usize = 512;
 
 const LIGHT: u16 = 0x8000;
@@ -55,7 +57,7 @@ pub(super) mod flag {
     pub(crate) const NO_ADDRESS: u16 = 1 << 6;
     pub(crate) const NO_FAILOVER: u16 = 1 << 9;
     pub(crate) const EXTENSIONS: u16 = 1 << 10;
-    /// Valkey 8.0 and later.
+    /// The node accepts PUBLISH messages with a light header. Set by Valkey 8.0 and later, and by Basalt.
     pub(crate) const LIGHT_PUBLISH: u16 = 1 << 11;
     /// Valkey 8.1 and later: accepts repeated MEETs and light MODULE messages.
     pub(crate) const MULTI_MEET: u16 = 1 << 12;
@@ -75,13 +77,14 @@ mod extension {
     pub(super) const HUMAN_NAME: u16 = 1;
     pub(super) const FORGOTTEN: u16 = 2;
     pub(super) const SHARD: u16 = 3;
-    /// This and the following numbers are Valkey's. In Redis 8, number 4 is the internal secret.
+    /// The extension numbers from here to `ZONE` are defined by Valkey. Redis 8 uses number 4 for its internal secret
+    /// instead.
     pub(super) const CLIENT_IPV4: u16 = 4;
     pub(super) const CLIENT_IPV6: u16 = 5;
     pub(super) const CLIENT_PORT: u16 = 6;
     pub(super) const CLIENT_TLS_PORT: u16 = 7;
     pub(super) const ZONE: u16 = 8;
-    /// This and the following extensions exist only in the compact form.
+    /// The extensions from here on are sent only between Basalt nodes, in compact messages.
     pub(super) const CORES: u16 = 0x100;
     pub(super) const OPEN_SLOTS: u16 = 0x101;
     pub(super) const VOLATILE: u16 = 0x102;
@@ -116,7 +119,7 @@ pub(super) mod kind {
     ];
 }
 
-/// Returns a frame's message type, without the form bits.
+/// Returns a frame's message type, without the top bits that select the frame format (light, compact or beat).
 pub(super) fn kind_of(frame: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(*frame.get(12..)?.first_chunk()?) & !(LIGHT | COMPACT | BEAT))
 }
@@ -124,8 +127,8 @@ pub(super) fn kind_of(frame: &[u8]) -> Option<u16> {
 /// The variant of the bus protocol that a peer understands. Each dialect includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dialect {
-    /// Knows only the host name extension and logs a warning for any other. Assumed until the peer shows a newer
-    /// dialect.
+    /// Redis 7.0 knows only the host name extension, and logs a warning for any other. This dialect is assumed until
+    /// the peer shows a newer one.
     #[default]
     Redis70,
     Redis72,
@@ -137,8 +140,8 @@ pub(super) enum Dialect {
 pub(super) struct Mark {
     /// A random number that changes with each start of the process.
     pub incarnation: u32,
-    /// Counts changes of the sender's state. It orders messages that overtake each other on the two links between a
-    /// pair of nodes.
+    /// A counter of the sender's state changes. The receiver uses it to order messages, which can overtake each other
+    /// on the two links between a pair of nodes.
     pub revision: u32,
     /// A digest of the node IDs that the sender knows.
     pub members: u32,
@@ -219,7 +222,7 @@ pub(super) enum Body<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant)] // one at a time, on the stack
+#[allow(clippy::large_enum_variant)] // packets are short-lived stack values
 pub(super) enum Packet<'a> {
     Full {
         header: Header,

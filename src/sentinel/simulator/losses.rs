@@ -14,8 +14,8 @@ fn calm_world(seed: u64, support: Support) -> World {
     world
 }
 
-/// Runs a scenario once for each command that a leader sends in it, with the leader dying instead of sending it, and
-/// once without a death. The scenario returns the writes that have to survive.
+/// Runs a scenario repeatedly, killing the leader just before a different one of its commands each time. A last run
+/// leaves the leader alive. The scenario returns the writes that must survive.
 fn with_leader_dying_at_every_step(support: Support, scenario: impl Fn(&mut World) -> Vec<u64>) {
     for step in 0.. {
         let seed = u64::from(step) + 1;
@@ -51,8 +51,8 @@ fn a_hand_over_loses_nothing_whenever_its_leader_dies() {
 fn a_hand_over_succeeds_on_every_kind_of_primary() {
     for support in Support::ALL {
         let mut world = calm_world(1, support);
-        // With `Support::Ancient`, a primary that is demoted disconnects its replicas, and any writes that they lack
-        // are lost.
+        // With `FailoverSupport::Ancient`, a primary that is demoted disconnects its replicas, and any writes that they
+        // lack are lost.
         world.clients_write = support != Support::Ancient;
         world.run_for(100);
         world.ask_for_failover(0, &[]);
@@ -89,7 +89,7 @@ fn the_furthest_replica_takes_over_whenever_the_leader_dies() {
 #[test]
 fn an_empty_restart_loses_no_replicated_write_whenever_the_leader_dies() {
     with_leader_dying_at_every_step(Support::Failover, |world| {
-        // Only the first replica keeps its data for long.
+        // Only the first replica refuses to sync from the empty primary, so the others soon lose their data.
         world.nodes[2..].iter_mut().for_each(|node| node.guards_data = false);
         world.sync_ms = 0;
         let replicated = world.nodes[1].data.clone();
@@ -99,7 +99,8 @@ fn an_empty_restart_loses_no_replicated_write_whenever_the_leader_dies() {
     });
 }
 
-/// Redis waits five seconds before it sends a snapshot.
+/// Simulates Redis nodes, whose primary waits five seconds before it sends a snapshot. The failover must happen within
+/// that time.
 #[test]
 fn replicas_that_would_copy_an_empty_primary_are_promoted_in_time() {
     for seed in 1..=5 {

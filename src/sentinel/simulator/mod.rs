@@ -86,7 +86,7 @@ fn there_is_one_primary_whatever_happens() {
     each_seed(1, run);
 }
 
-/// Runs `1 / share` of the configured number of histories.
+/// Calls `run` once per seed. The number of seeds is the configured number of histories divided by `share`.
 fn each_seed(share: u64, run: fn(u64)) {
     if let Ok(seed) = std::env::var("BASALT_TEST_SEED") {
         return run(seed.parse().expect("a number"));

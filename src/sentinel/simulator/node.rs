@@ -26,13 +26,13 @@ impl Support {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Upstream {
     Down,
-    /// It keeps its data instead of copying a primary that has restarted empty.
+    /// The replica keeps its data instead of syncing from a primary that has restarted empty.
     Refused,
     /// A snapshot is in transit. The old data is still present.
     Syncing {
         until_ms: u64,
     },
-    /// The old data is gone.
+    /// The replica has dropped its old data and is loading the snapshot.
     Loading {
         until_ms: u64,
         snapshot: Vec<u64>,
@@ -56,7 +56,7 @@ pub(super) struct Node {
     pub address: Address,
     pub is_running: bool,
     pub support: Support,
-    /// Basalt refuses to copy a primary that has restarted empty; Redis does not.
+    /// Whether the node refuses to sync from a primary that has restarted empty. Basalt refuses, and Redis does not.
     pub guards_data: bool,
     /// The node's current primary. `saved_primary` is the one in its configuration file.
     pub primary: Option<Address>,

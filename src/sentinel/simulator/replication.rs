@@ -26,13 +26,13 @@ impl Replication<'_> {
         }
     }
 
-    /// The other node at `address`, if `number` can reach it.
+    /// Returns the index of the node at `address`, if it is another node and node `number` can reach it.
     fn reach(&self, number: usize, address: &Address) -> Option<usize> {
         let other = self.nodes.iter().position(|node| node.address == *address && node.is_running)?;
         (other != number && !self.is_cut[number] && !self.is_cut[other]).then_some(other)
     }
 
-    /// Takes one step of FAILOVER, so that a Sentinel can die or act between any two.
+    /// Advances the node's FAILOVER command by one step, so that a Sentinel can die or act between any two steps.
     fn hand_over(&mut self, number: usize) {
         let node = &self.nodes[number];
         let Some(hand_over) = node.hand_over.clone() else { return };

@@ -15,7 +15,7 @@ use crate::sentinel::{Action, Event, Sentinel};
 const GROUP: &str = "group";
 /// How often nodes replicate and clients write.
 const STEP_MS: u64 = 40;
-/// How many of the last events a failure shows.
+/// The number of most recent events that are printed when a test fails.
 const SHOWN_EVENTS: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -79,7 +79,7 @@ pub(super) struct World {
     /// For each Sentinel, the node to which that Sentinel's client is connected.
     clients: Vec<Option<usize>>,
     pub acknowledged: Vec<u64>,
-    /// Number of further failover commands after which the Sentinel that sends them dies.
+    /// If set, the failover leader is killed after it has sent this many more failover commands.
     pub leader_dies_in: Option<u32>,
     /// Number of times a Sentinel has marked the primary down.
     pub primary_downs: usize,
@@ -272,7 +272,8 @@ impl World {
         self.run_actions(number);
     }
 
-    /// Partitions a host until `join_all`. Data sent on a connection that has ended by then is lost.
+    /// Partitions a host from all others until `end_partitions` is called. Data sent on a connection that has ended by
+    /// then is lost.
     pub(super) fn cut_off(&mut self, host: Host) {
         self.cut.insert(host);
     }
@@ -471,7 +472,7 @@ impl World {
         self.connections.insert(id, Connection { sentinel, link, line, to, is_up: false });
         self.sentinels[sentinel].connections.insert((link, line), id);
         if self.cut.contains(&to) || self.cut.contains(&Host::Sentinel(sentinel)) {
-            return; // no answer
+            return; // the connection attempt gets no answer
         }
         let runs = match to {
             Host::Node(number) => self.nodes.get(number).is_some_and(|node| node.is_running),

@@ -237,7 +237,8 @@ fn a_primary_that_refuses_failover_is_paused_and_fenced_before_the_promotion() {
         bench.sentinel.handle(Event::Woken, bench.now_ms);
         bench.answer_one();
     }
-    // A write has slipped through, as it could after another client's CLIENT UNPAUSE.
+    // Simulate a write that the primary accepted despite the pause, as could happen after another client's CLIENT
+    // UNPAUSE.
     bench.infos[0] = replica_of("10.0.0.1", "a", 110);
     bench.pass(1000);
     assert_eq!((&bench.role_commands(PRIMARY)[2..], bench.chosen()), (&["SLAVEOF 10.0.0.1 6379"][..], None));
@@ -249,7 +250,8 @@ fn a_primary_that_refuses_failover_is_paused_and_fenced_before_the_promotion() {
     assert_eq!(bench.role_commands(PRIMARY)[3..], ["SLAVEOF 10.0.0.2 6379", "CLIENT UNPAUSE"]);
 }
 
-/// Sets up a hand-over in which the primary accepts only the fence, and then reports `info`.
+/// Sets up a hand-over in which the primary rejects FAILOVER and CLIENT PAUSE, and accepts only being made a replica of
+/// itself. The primary then replies to INFO with `info`.
 fn fenced(replica_offset: u64, info: &str) -> Fixture {
     let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
     bench.errors.extend([("FAILOVER", "NOPERM"), ("CLIENT PAUSE", "NOPERM")]);
@@ -329,7 +331,7 @@ fn only_a_coordinated_failover_needs_votes_and_others_take_an_epoch_of_their_own
         (failover.timeline.elected_ms > 0).then_some(failover.epoch)
     };
     assert_eq!(alone(OWN_ID, OTHER_ID, "SENTINEL FAILOVER group COORDINATED"), None);
-    // Both draw the same random numbers.
+    // Both Sentinels draw the same random numbers.
     let planned = |own, other| alone(own, other, "SENTINEL FAILOVER group").expect("the failover proceeds");
     assert_ne!(planned(OWN_ID, OTHER_ID), planned(OTHER_ID, OWN_ID));
 }

@@ -95,7 +95,7 @@ fn a_failing_connection_is_not_reopened_immediately() {
     opened(&mut sentinel, connected(PRIMARY, Line::Commands), 101);
     answer(&mut sentinel, PRIMARY, "", 102);
     assert_eq!(opened(&mut sentinel, lost(), 200), [Line::Commands]);
-    // The same applies to a connection that ends right after its first replies.
+    // A connection that ends right after its first replies is not reopened immediately either.
     opened(&mut sentinel, connected(PRIMARY, Line::Commands), 201);
     answer(&mut sentinel, PRIMARY, "", 202);
     assert_eq!(opened(&mut sentinel, lost(), 203), []);
@@ -255,7 +255,7 @@ fn a_node_with_two_addresses_is_listed_once() {
     assert_links_are_used(&mut sentinel);
 }
 
-/// This must hold even if the only events are the wake-ups that the Sentinel requests.
+/// The pings must be sent even if the only events are the wake-ups that the Sentinel requests.
 #[test]
 fn a_primary_is_pinged_several_times_before_it_can_be_down() {
     let mut sentinel = watching(&["down-after-milliseconds group 1000"]);
