@@ -85,7 +85,7 @@ cargo_test --no-run "$@"
 # Tests of the suite `server` that run one at a time: they depend on timing, or use up something that tests share (descriptors, ports, locked memory).
 alone="after_churn_the_node_is_at_rest ten_thousand_connections a_value_of_512_mb too_little_locked_memory a_successor_gets_the_port_at_once
     a_reply_behind_one_that_waits_for_its_reader debug_sleep_stops_all_cores_at_once idle_clients_time_out a_second_interrupt_waits_for_nobody
-    one_client_too_many one_replica_too_many clients_that_take_nothing_time_out"
+    one_client_too_many one_replica_too_many clients_that_take_nothing_time_out no_accepted_number_breaks_the_node"
 
 # The suites `replication` and `cluster` mostly wait, so they run beside those that compute, and their output is printed afterwards. With arguments, tests run one at a time.
 suites() {
